@@ -37,7 +37,7 @@ impl Context {
             self.is_home_stale &= !is_home;
             shard.settings_version = self.settings_version;
             shard.configure(&self.config);
-            shard.expiry_paused = self.pause.is_on() || self.gates.loading;
+            shard.expiry_paused = self.pause.is_on() || self.restrictions.loading;
             shard.is_replica = self.role.is_replica;
             self.slots.update(shard, is_home);
         }

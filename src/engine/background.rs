@@ -253,7 +253,10 @@ impl Core {
 
     fn expire_some(&mut self) {
         let cx = &mut self.cx;
-        let (shard, may_delete) = (cx.shard.as_deref_mut(), !cx.gates.snapshot_memory_full);
+        let (shard, may_delete) = (
+            cx.shard.as_deref_mut(),
+            !cx.restrictions.snapshot_memory_full,
+        );
         self.expiry.expire_some(shard, &cx.observatory, may_delete);
     }
 

@@ -66,7 +66,7 @@ pub(crate) struct Context {
     pub monitors: Arc<Vec<(u16, u64)>>,
     pub monitor_queue: MonitorQueue,
     pub role: Role,
-    pub gates: Gates,
+    pub restrictions: Gates,
     pub pause: Pause,
     pub slots: Slots,
     /// The state of this server's standalone group.
@@ -129,7 +129,7 @@ impl Context {
             monitors: Arc::default(),
             monitor_queue: MonitorQueue::default(),
             role: Role::default(),
-            gates: Gates::default(),
+            restrictions: Gates::default(),
             pause: Pause::default(),
             slots: Slots::default(),
             member: Default::default(),
@@ -162,7 +162,7 @@ impl Context {
         };
         context.allowance.configure(&context.config, context.shards);
         context.role.is_replica = context.observatory.replication.is_replica.load(Relaxed);
-        context.gates.loading = context.observatory.snapshots.loading.blocks_data();
+        context.restrictions.loading = context.observatory.snapshots.loading.blocks_data();
         context
     }
 

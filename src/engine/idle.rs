@@ -120,7 +120,7 @@ fn interval_max_ms(cx: &Context, following: &Following) -> i64 {
         || cx.config.timeout_seconds > 0 && counters.clients() > 0
         || counters.defrag_effort.get() > 0
         || counters.eviction_exceeding_since_ms.get() > 0
-        || cx.gates.trouble.is_some()
+        || cx.restrictions.trouble.is_some()
         || following.is_on();
     match polls {
         true => INTERVAL_MS.0,

@@ -499,7 +499,7 @@ fn waits_for_script(cx: &Context, message: &CoreMessage) -> bool {
             ..
         }
         | CoreMessage::Resume(_) => true,
-        CoreMessage::Ask { .. } | CoreMessage::Stop => !cx.gates.busy,
+        CoreMessage::Ask { .. } | CoreMessage::Stop => !cx.restrictions.busy,
         _ => false,
     }
 }

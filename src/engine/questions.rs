@@ -171,7 +171,7 @@ impl Questions {
             match ask {
                 Ask::Cores(ask) => self.ask_cores(cx, place, index * shards, &ask),
                 Ask::Clients(ask) => self.ask_clients(cx, place, index * (shards + 1), ask),
-                Ask::Control(_) => unreachable!("the control core groups its own answers"),
+                Ask::Control(_) => unreachable!("the control core combines its own answers"),
             }
         }
     }
@@ -261,7 +261,7 @@ impl Core {
             }
             return;
         };
-        if self.cx.gates.notes_reads
+        if self.cx.restrictions.notes_reads
             && exec.is_none()
             && requests.iter().all(|it| is_about_topology(it.command.spec))
         {

@@ -24,7 +24,7 @@ use slotwise_shard::search::DB;
 
 use crate::context::{Context, Held, shard_refs};
 use crate::core::{COMMANDS_MAX, Core};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 
 /// The work is proportional to the number of indexes, so its interval grows by a millisecond for this many.
 const INDEXES_PER_MS: usize = 2;
@@ -165,7 +165,7 @@ impl Core {
         connection: &mut Connection,
         command: &Registered,
         args: &Args<'_>,
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let client = &connection.client;
         let is_merge = command.spec.name.as_bytes() == MERGE_WORDS[0];
         if client.primary
@@ -176,7 +176,7 @@ impl Core {
             return None;
         }
         let Some(shard) = self.cx.shard.as_ref() else {
-            return Some(Flow::Hold);
+            return Some(Disposition::Wait);
         };
         if !(is_merge || will_delete_documents(shard, command.spec.name, args))
             || !is_permitted(shard, &Reader::of(client, command, args), args)

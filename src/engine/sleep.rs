@@ -105,7 +105,7 @@ impl Core {
         let awaited = awaited.into_iter().flatten().min();
         std::mem::take(&mut self.cx.polls_again)
             || may_run && has_shard && self.exchange.has_inbound()
-            || may_run && (has_shard || self.cx.gates.busy) && self.clients.connections.ready() > 0
+            || may_run && (has_shard || self.cx.restrictions.busy) && self.clients.connections.ready() > 0
             || self.cx.reserved_shard.is_some()
             || self.has_background_work()
             || can_run_deferred(&self.cx)
@@ -135,7 +135,7 @@ impl Core {
         until = until.min(self.following.report_deadline().unwrap_or(until));
         let limit = Duration::from_millis((until - self.cx.clock.steady_ms()).max(0) as u64);
         // commands that need no data run, and the others are refused
-        let refuses = self.cx.gates.loading && self.clients.connections.ready() > 0;
+        let refuses = self.cx.restrictions.loading && self.clients.connections.ready() > 0;
         let has_corked_output = self.clients.connections.dirty() > 0;
         let naps = refuses
             || has_corked_output
@@ -240,8 +240,8 @@ impl Core {
     pub(crate) fn begin_turn(&mut self) {
         self.cx.clock.begin_turn();
         self.exchange.begin_turn();
-        self.clients.update_gates(&mut self.cx);
-        if self.cx.gates.busy {
+        self.clients.update_restrictions(&mut self.cx);
+        if self.cx.restrictions.busy {
             self.clients.abandon_publish_barriers(&mut self.cx);
             self.abandon_stalled();
         }

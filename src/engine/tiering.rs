@@ -4,7 +4,7 @@
 //! |---|---|
 //! | none | compress, with a small share of a busy core's time unless memory grows quickly |
 //! | the cached copies of compressed values exceed their budget | drop copies, as a background job |
-//! | memory is above the watermark | do everything, as a background job |
+//! | memory is above the demotion threshold | do everything, as a background job |
 //!
 //! Above `maxmemory`, requests that need memory wait, and nothing is evicted. That ends when every shard is *exhausted*: its sweeps
 //! free too little. Then `maxmemory-policy` applies, and sweeps only check from time to time whether that has changed.

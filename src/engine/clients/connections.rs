@@ -310,7 +310,9 @@ impl Connections {
                     || connection.state.waits_for(Awaited::Output)
                     || connection.output.in_flight() >= cx.allowance.step;
                 cx.poll_again(awaits_send || connection.output.has_more());
-                connection.output.release(&mut self.spare_buffers);
+                connection
+                    .output
+                    .return_spare_buffer(&mut self.spare_buffers);
             }
             if connection.output.has_orphans() {
                 free_orphans(cx, &mut connection);
@@ -536,7 +538,9 @@ impl Clients {
         if let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) {
             return batch.reply_inline(|out| write(&mut Reply::new(out, resp3)));
         }
-        connection.output.lend(self.connections.spare_buffers()); // the reply may come long after the request was read
+        connection
+            .output
+            .take_spare_buffer(self.connections.spare_buffers()); // the reply may come long after the request was read
         let start = connection.output.buffer().len();
         write(&mut Reply::new(connection.output.buffer(), resp3));
         self.subscribers.end_reply(connection, start);
@@ -639,7 +643,7 @@ impl Core {
             return;
         };
         connection.ready = false;
-        if !connection.state.is_waiting() && !connection.held.is_any() {
+        if !connection.state.is_waiting() && !connection.awaited_gates.is_any() {
             self.run_buffered(&mut connection);
         }
         self.clients.put_back(&mut self.cx, connection);

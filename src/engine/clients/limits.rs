@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::net::{Connection, Held, Hold};
+use crate::net::{AwaitedGates, Connection, Hold};
 use slotwise_foundation::config::BufferLimits;
 use slotwise_shard::mesh::message::ClientKind;
 
@@ -125,7 +125,9 @@ fn has_given_up_on_disk(
     if !has_ended || connection.client.primary || !connection.awaits_server() {
         return false;
     }
-    let waited_ms = match connection.held.has(Held::DISK) || connection.held.has(Held::JOURNAL) {
+    let waited_ms = match connection.awaited_gates.has(AwaitedGates::DISK)
+        || connection.awaited_gates.has(AwaitedGates::JOURNAL)
+    {
         true => idle_ms,
         false => idle_ms.min(stalled_ms), // it may wait for the log of another core
     };

@@ -284,8 +284,8 @@ fn can_move_output(connection: &Connection) -> bool {
         || output.has_hold(Hold::Replicas)
         || output.has_hold(Hold::Journal)
         || connection.dependency.is_some();
-    !connection.held.is_any()
-        && connection.gates == 0
+    !connection.awaited_gates.is_any()
+        && connection.disk_gates == 0
         && (output.is_done() || !(is_gated || output.is_sending() || connection.tracks))
 }
 

@@ -307,7 +307,7 @@ impl Outbox {
                 key,
                 aside,
             } => {
-                self.acks.note_group(client, &group);
+                self.acks.note_prefix_trackers(client, &group);
 
                 let is_known = |(known, _): &(Arc<Group>, _)| Arc::ptr_eq(known, &group);
                 let position = self.broadcast.iter().position(is_known).unwrap_or_else(|| {

@@ -30,7 +30,7 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::core::Core;
 use crate::messages::has_mail;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
@@ -131,7 +131,7 @@ impl Clients {
         cx: &Context,
         connection: &mut Connection,
         question: u64,
-    ) -> Flow {
+    ) -> Disposition {
         if connection.batch.is_none() {
             connection.drained_input = usize::MAX; // all input so far
         }

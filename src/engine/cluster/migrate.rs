@@ -242,8 +242,8 @@ impl Core {
             return Some(held);
         }
         let follows_write = migrating.exec.as_ref().is_some_and(|exec| {
-            exec.migrate_gate
-                .is_some_and(|gate| gate.follows_write(exec.queue.len()))
+            exec.migrate_check
+                .is_some_and(|check| check.follows_write(exec.queue.len()))
         });
         // A shard can lack the new slot map if that arrived during the EXEC, or has also brought new slots.
         let is_early = self.cx.slots.is_migration_unknown(*migrating.slot, &held)
@@ -282,7 +282,7 @@ impl Core {
                 if migrating.keeps_shards {
                     migrating.held = std::mem::take(&mut held);
                 }
-                let gate = migrating.exec.as_ref().and_then(|exec| exec.migrate_gate);
+                let check = migrating.exec.as_ref().and_then(|exec| exec.migrate_check);
                 // The journal needs no shard to commit the intents.
                 let intents = JournalWait::Position(cx.journal().position_for(ShardMask::MAX));
                 let is_durable = intents.is_over_at(cx.journal().watermark());
@@ -296,7 +296,7 @@ impl Core {
                             .journal_gates
                             .push(intents, Waiting::Outgoing(Some(condition), gated)),
                     }
-                } else if gate.is_some_and(|gate| !gate.is_open(cx)) {
+                } else if check.is_some_and(|check| !check.may_send(cx)) {
                     self.target_links.fail_unsent(place);
                 } else if !is_durable {
                     cx.journal_gates.push(

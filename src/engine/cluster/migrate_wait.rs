@@ -49,20 +49,20 @@ pub(super) fn lock_writers<'a>(
 /// Keeps a transaction's MIGRATE from sending writes that a failover could undo. Earlier ones are committed before the transaction
 /// begins. Its own cannot be committed before it ends, so a MIGRATE after one is refused.
 #[derive(Clone, Copy)]
-pub(crate) struct MigrateGate {
+pub(crate) struct MigrateCheck {
     earlier_writes: Condition,
     /// The number of commands after the first one, other than MIGRATE, that may write.
     commands_after_write: usize,
 }
 
-impl MigrateGate {
+impl MigrateCheck {
     /// Whether a command that may write has run, when this many are left.
     pub(super) fn follows_write(self, commands_left: usize) -> bool {
         commands_left < self.commands_after_write
     }
 
     /// Whether keys may be sent now. It is false once the lease has ended.
-    pub(super) fn is_open(self, cx: &Context) -> bool {
+    pub(super) fn may_send(self, cx: &Context) -> bool {
         cx.links.lossless.verdict(self.earlier_writes, boot_ms()) == Verdict::Release
     }
 }
@@ -159,7 +159,7 @@ impl Core {
         let is_pending =
             |it: &Condition| cx.links.lossless.verdict(*it, boot_ms()) == Verdict::Hold;
         let Some(condition) = condition.filter(is_pending) else {
-            exec.migrate_gate = condition.map(|earlier_writes| MigrateGate {
+            exec.migrate_check = condition.map(|earlier_writes| MigrateCheck {
                 earlier_writes,
                 commands_after_write: commands_after_write(exec.queue.as_slice()),
             });

@@ -2,7 +2,7 @@
 //! while a million elements are decoded.
 //!
 //! The request stays in the connection's input and is read again in each turn of the core; the part of the value that is
-//! decoded is kept with the connection ([`Restoring`]). Every turn checks all gates again, so a change of the slot or the role
+//! decoded is kept with the connection ([`Restoring`]). Every turn repeats all admission checks, so a change of the slot or the role
 //! in between takes effect. In the end the command runs like any other, and finds the value decoded. In MULTI, in scripts and
 //! in a primary's stream the value is decoded as the command runs.
 
@@ -18,7 +18,7 @@ use slotwise_store::persistence::rdb::{Limits, Restoring, has_checksum};
 use crate::clients::monitor::feed_monitors;
 use crate::context::Held;
 use crate::core::Core;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::transaction::pending::ShardsTask;
 use crate::transaction::schedule::is_shown_when_run;
 
@@ -33,7 +33,7 @@ impl Core {
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let decodes = command.spec.flags.has(Flags::DECODES);
         let payload = args.opt(3).filter(|it| decodes && it.len() >= HEAVY)?;
         if !has_checksum(payload) {
@@ -52,7 +52,7 @@ impl Core {
             restoring.go_on(payload, &limits, verify)
         }) {
             connection.restoring = Some(restoring);
-            return Some(Flow::Yield);
+            return Some(Disposition::Yield);
         }
         let owner = Key::new(args.get(1)).shard(self.cx.shards);
         if owner == self.cx.index {
@@ -63,7 +63,7 @@ impl Core {
                 }
                 None => {
                     connection.restoring = Some(restoring);
-                    Some(Flow::Hold)
+                    Some(Disposition::Wait)
                 }
             };
         }
@@ -75,8 +75,8 @@ impl Core {
         let step = ShardsTask::Restore(command, OwnedArgs::copy_of(args), restoring);
         self.run_exclusive(connection, vec![owner as u16], step);
         Some(match connection.state.is_waiting() {
-            true => Flow::Stop,
-            false => Flow::Next,
+            true => Disposition::Stop,
+            false => Disposition::Next,
         })
     }
 

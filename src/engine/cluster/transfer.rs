@@ -96,11 +96,11 @@ impl TransferWork {
 /// Whether the server lets background work change data now.
 fn may_change_data(cx: &Context) -> bool {
     !(cx.pause.is_on()
-        || cx.gates.loading
+        || cx.restrictions.loading
         || cx.awaits_demotion
-        || cx.gates.snapshot_memory_full
-        || cx.gates.stream_backpressure
-        || cx.gates.trouble == Some(Trouble::Behind)
+        || cx.restrictions.snapshot_memory_full
+        || cx.restrictions.stream_backpressure
+        || cx.restrictions.trouble == Some(Trouble::Behind)
         || is_being_promoted(cx))
 }
 
@@ -137,7 +137,7 @@ pub fn step(core: &mut Core) {
                 .begin_all_shards_task(move |core, held| apply_definition(core, held, &batch));
         }
         if let Some(batch) = batch.as_mut().filter(|batch| !batch.transfer.is_stopped()) {
-            let outcome = if core.cx.gates.trouble.is_some() {
+            let outcome = if core.cx.restrictions.trouble.is_some() {
                 Err("The target cannot write to its disk".to_owned())
             } else if core.memory.is_short()
                 && !core

@@ -14,7 +14,7 @@ use slotwise_shard::mesh::Place;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::context::Held;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 
 const BATCH_KEYS: usize = 512;
 
@@ -47,7 +47,7 @@ impl Clients {
         connection: &mut Connection,
         command: &Registered,
         args: &Args<'_>,
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let (client, is_replicated) = (connection.place, connection.client.primary);
         let trim = Trim {
             slots: deleted_slots(command.spec, args)?.iter().collect(),
@@ -57,7 +57,7 @@ impl Clients {
             ignores_owner: is_replicated && command.is(Behavior::TrimsSlots),
         };
         let Some(shard) = cx.shard.as_ref() else {
-            return Some(Flow::Hold);
+            return Some(Disposition::Wait);
         };
         if cx.slots.trimmed_for.take_if(|it| *it == client).is_some()
             || !trim.slots.iter().all(|slot| trim.may_delete(shard, *slot))

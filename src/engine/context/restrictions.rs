@@ -10,21 +10,21 @@ impl Context {
     #[inline]
     pub fn refuses_most(&self) -> bool {
         let is_exiting = || self.slots.map().is_some_and(|map| map.facts().is_exiting);
-        self.gates.busy || self.gates.loading || self.shard.is_none() && is_exiting()
+        self.restrictions.busy || self.restrictions.loading || self.shard.is_none() && is_exiting()
     }
 
-    /// Whether any gate of the server is closed, or commands need further checks.
+    /// Whether any restriction of the server is in force, or commands need further checks.
     #[inline]
-    pub fn has_gates(&self) -> bool {
-        let gates = &self.gates;
-        // All are usually open, so branches would only add instructions.
-        gates.loading
-            | gates.loading_beside
-            | gates.busy
-            | gates.stale
-            | gates.trouble.is_some()
-            | gates.lacks_replicas
-            | gates.stream_backpressure
+    pub fn has_restrictions(&self) -> bool {
+        let restrictions = &self.restrictions;
+        // Usually none is in force, so branches would only add instructions.
+        restrictions.loading
+            | restrictions.loading_beside
+            | restrictions.busy
+            | restrictions.stale
+            | restrictions.trouble.is_some()
+            | restrictions.lacks_replicas
+            | restrictions.stream_backpressure
             | !self.member.is_open()
             | self.pause.is_on()
             | self.has_monitors()
@@ -37,11 +37,11 @@ impl Context {
 
     /// Sets whether the running snapshot has reached `snapshot-memory-limit`. Above it, writes that need more copies wait.
     pub fn set_snapshot_memory_full(&mut self, is_full: bool) {
-        self.gates.snapshot_memory_full = is_full;
-        self.update_write_gate();
+        self.restrictions.snapshot_memory_full = is_full;
+        self.update_restricted_flags();
     }
 
-    /// Derives the gates from the role and the configuration.
+    /// Derives the restrictions from the role and the configuration.
     pub fn role_configured(&mut self) {
         let Role {
             is_replica,
@@ -49,18 +49,20 @@ impl Context {
             ..
         } = self.role;
         // A local FLUSHALL would leave an in-sync replica without its data.
-        self.gates.read_only = is_replica
+        self.restrictions.read_only = is_replica
             && (self.config.replica_read_only || self.observatory.replication.is_lossless());
-        self.gates.stale = is_replica && !link_is_up && !self.config.replica_serve_stale_data;
-        self.update_write_gate();
+        self.restrictions.stale =
+            is_replica && !link_is_up && !self.config.replica_serve_stale_data;
+        self.update_restricted_flags();
         self.refresh_home();
     }
 
-    /// Sets which commands have to check the gates: writes, while these may be refused or have to wait.
-    pub fn update_write_gate(&mut self) {
-        self.gates.refused = match self.gates.read_only || self.gates.snapshot_memory_full {
-            true => Flags::WRITE.and(Flags::MAY_REPLICATE),
-            false => Flags::NONE,
-        };
+    /// Sets which commands have to check the restrictions: writes, while these may be refused or have to wait.
+    pub fn update_restricted_flags(&mut self) {
+        self.restrictions.refused =
+            match self.restrictions.read_only || self.restrictions.snapshot_memory_full {
+                true => Flags::WRITE.and(Flags::MAY_REPLICATE),
+                false => Flags::NONE,
+            };
     }
 }

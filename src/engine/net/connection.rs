@@ -75,15 +75,15 @@ pub struct Connection {
     pub is_paused: bool,
     /// Its last writes that did not go through a batch.
     pub unlogged: Unlogged,
-    /// Reasons why the connection's replies are held back. It runs no commands until they are sent.
-    pub held: Held,
+    /// The kinds of gates that hold the connection's replies. It runs no requests until they have opened.
+    pub awaited_gates: AwaitedGates,
     /// The last output block that must be on disk before the connection runs commands again. Later messages from other clients
     /// do not extend the wait.
-    pub held_to: u64,
-    /// Number of closed gates that hold some of its output.
-    pub gates: u32,
-    /// The last output block behind a gate.
-    pub gated_to: u64,
+    pub resumes_after_block: u64,
+    /// Number of closed disk gates that hold some of its output.
+    pub disk_gates: u32,
+    /// The last output block behind a disk gate.
+    pub disk_gated_to: u64,
     /// In lossless mode: what the output after its last commit gate needs, including replies that are not written yet.
     pub dependency: Dependency,
     /// While a log is slow: whether this turn's replies depend on unwritten data.
@@ -173,38 +173,38 @@ impl Unlogged {
     }
 }
 
-/// Reasons why a connection's replies are held back although its socket takes them.
+/// The kinds of gates that hold a connection's replies, and that must open before it runs more requests (`engine/output/`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held(u8);
+pub struct AwaitedGates(u8);
 
-impl Held {
+impl AwaitedGates {
     /// The disk does not have the data yet that they depend on.
-    pub const DISK: Held = Held(1);
+    pub const DISK: AwaitedGates = AwaitedGates(1);
     /// Invalidations or messages that it has caused have not been passed on to their receivers.
-    pub const PUSHES: Held = Held(2);
+    pub const PUSHES: AwaitedGates = AwaitedGates(2);
     /// The in-sync replicas have not acknowledged that data, or there is no lease.
-    pub const REPLICAS: Held = Held(4);
+    pub const REPLICAS: AwaitedGates = AwaitedGates(4);
     /// The journal has not committed that data.
-    pub const JOURNAL: Held = Held(8);
+    pub const JOURNAL: AwaitedGates = AwaitedGates(8);
 
-    /// Whether there is any reason.
+    /// Whether the connection waits for any gate.
     #[inline]
     pub fn is_any(self) -> bool {
         self.0 != 0
     }
 
-    /// Whether this is a reason.
-    pub fn has(self, what: Held) -> bool {
+    /// Whether it waits for this kind of gate.
+    pub fn has(self, what: AwaitedGates) -> bool {
         self.0 & what.0 != 0
     }
 
-    /// Adds a reason.
-    pub fn add(&mut self, what: Held) {
+    /// Adds a kind of gate.
+    pub fn add(&mut self, what: AwaitedGates) {
         self.0 |= what.0;
     }
 
-    /// Removes a reason.
-    pub fn remove(&mut self, what: Held) {
+    /// Removes a kind of gate.
+    pub fn remove(&mut self, what: AwaitedGates) {
         self.0 &= !what.0;
     }
 }
@@ -366,10 +366,10 @@ impl Connection {
             needs_shard: false,
             is_paused: false,
             unlogged: Unlogged::default(),
-            held: Held::default(),
-            held_to: 0,
-            gates: 0,
-            gated_to: 0,
+            awaited_gates: AwaitedGates::default(),
+            resumes_after_block: 0,
+            disk_gates: 0,
+            disk_gated_to: 0,
             dependency: Dependency::default(),
             unaffected: None,
             exposure: Exposure::default(),
@@ -551,7 +551,11 @@ impl Connection {
     /// Whether it has output that is neither released nor behind a gate.
     #[inline]
     pub fn has_ungated_output(&self) -> bool {
-        let gated = if self.gates > 0 { self.gated_to } else { 0 };
+        let gated = if self.disk_gates > 0 {
+            self.disk_gated_to
+        } else {
+            0
+        };
         self.output.has_held(Hold::Disk, gated)
     }
 
@@ -588,7 +592,7 @@ impl Connection {
 
     /// Whether it waits for something or for its turn: then its kept input may hold whole requests.
     pub fn has_work(&self) -> bool {
-        self.state.is_waiting() || self.ready || self.held.is_any()
+        self.state.is_waiting() || self.ready || self.awaited_gates.is_any()
     }
 
     /// Whether its next request proceeds although the allowance for memory in flight is used up.
@@ -613,7 +617,7 @@ impl Connection {
             && self.batch.is_none()
             && self.long.is_none()
             && self.restoring.is_none()
-            && self.gates == 0;
+            && self.disk_gates == 0;
         let is_unknown = self.leaving.is_none() && self.blocked.is_none() && self.served.is_none();
         is_idle && is_unknown && self.client.can_move()
     }

@@ -25,7 +25,9 @@ mod spares;
 mod state;
 
 pub use batch::{Batch, Origin, RunningQuery, Summary};
-pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
+pub use connection::{
+    AwaitedGates, Awaiting, Blocking, Connection, Counted, Leaving, Sent, Written,
+};
 pub use exposure::Exposure;
 pub use group::{Group, Pool};
 #[cfg(test)]

@@ -107,7 +107,7 @@ pub struct Output {
     closed_bytes: usize,
     /// The number of blocks, counted like `taken`, that `adopt_strings` has checked.
     checked: u64,
-    /// Lent strings that no key holds any more and that have to be freed.
+    /// Inserted strings that no key holds any more and that have to be freed.
     orphans: Vec<Vec<u8>>,
     /// Bytes passed to the ring and not sent yet.
     in_flight: usize,
@@ -206,7 +206,7 @@ impl Output {
             .skip(checked.saturating_sub(self.taken) as usize)
         {
             let reserved = block.reserved();
-            if let Block::Lent { text: shared, .. } = block
+            if let Block::Inserted { text: shared, .. } = block
                 && let Shared::Value(text) = shared
                 && let Some(bytes) = text.take_if_unique()
             {
@@ -218,7 +218,7 @@ impl Output {
     }
 
     /// The texts that are unsent or being sent, and were not copied.
-    fn lent_texts(&self) -> impl Iterator<Item = &Shared> {
+    fn inserted_texts(&self) -> impl Iterator<Item = &Shared> {
         let gathered = self.gathered.iter().flat_map(|list| &list.blocks);
         gathered.chain(&self.full).filter_map(Block::text)
     }
@@ -226,7 +226,7 @@ impl Output {
     /// Sets whether the client has stopped reading.
     pub fn set_unread(&mut self, is_unread: bool) {
         if !std::mem::replace(&mut self.is_unread, is_unread) && is_unread {
-            self.lent_texts().for_each(Shared::count_as_stored);
+            self.inserted_texts().for_each(Shared::count_as_stored);
         }
     }
 
@@ -237,14 +237,16 @@ impl Output {
     }
 
     /// Appends a reply and the texts that belong into it. A large one is not copied.
-    pub fn append(&mut self, mut reply: Vec<u8>, mut lent: Vec<Lent>) {
-        if lent.is_empty() {
-            lent.extend(Lent::detach(&mut reply, 0, 0));
+    pub fn append(&mut self, mut reply: Vec<u8>, mut inserted: Vec<Lent>) {
+        if inserted.is_empty() {
+            inserted.extend(Lent::detach(&mut reply, 0, 0));
         }
-        lent.iter_mut().for_each(|it| it.at += self.current.len());
+        inserted
+            .iter_mut()
+            .for_each(|it| it.at += self.current.len());
         self.current.append(&mut reply);
-        if !lent.is_empty() {
-            self.insert(&mut lent);
+        if !inserted.is_empty() {
+            self.insert(&mut inserted);
         }
     }
 
@@ -256,7 +258,7 @@ impl Output {
         let before = std::mem::take(&mut self.current);
         self.full_bytes += before.len() + text.len();
         self.closed_bytes += before.len();
-        let block = Block::Lent {
+        let block = Block::Inserted {
             before,
             text,
             at: 0,
@@ -266,18 +268,18 @@ impl Output {
     }
 
     /// Inserts long strings into what was written to the buffer since the last block was closed.
-    pub fn insert(&mut self, lent: &mut Vec<Lent>) {
-        let Some(first) = lent.first() else {
+    pub fn insert(&mut self, inserted: &mut Vec<Lent>) {
+        let Some(first) = inserted.first() else {
             return;
         };
         let (start, mut from) = (first.at, 0);
         let rest = self.current.split_off(start);
-        for mut lent in lent.drain(..) {
-            let to = lent.at - start;
+        for mut inserted in inserted.drain(..) {
+            let to = inserted.at - start;
             self.current.extend_from_slice(&rest[from..to]);
             from = to;
-            lent.adopt();
-            self.append_text(lent.text);
+            inserted.adopt();
+            self.append_text(inserted.text);
         }
         self.current.extend_from_slice(&rest[from..]);
     }
@@ -459,7 +461,7 @@ impl Output {
         }
     }
 
-    /// Its memory in bytes. A buffer for few bytes belongs to the core, is lent for a turn, and does not count.
+    /// Its memory in bytes. A buffer for few bytes belongs to the core, is used for one turn, and does not count.
     #[inline]
     pub fn memory(&self) -> usize {
         match self.owed() <= SHOWN_AS_BUFFER {
@@ -471,7 +473,7 @@ impl Output {
     /// The bytes that it holds by reference, and the part of them that nothing else refers to. This reads all blocks.
     pub fn referenced_bytes(&self) -> (u64, u64) {
         let (mut all, mut unique) = (0, 0);
-        for text in self.lent_texts() {
+        for text in self.inserted_texts() {
             all += text.len() as u64;
             unique += u64::from(text.is_unique()) * text.len() as u64;
         }
@@ -499,7 +501,7 @@ impl Output {
         self.current = Vec::new();
         for block in std::mem::take(&mut self.full) {
             self.reserved_bytes -= block.reserved();
-            if let Block::Lent { text, .. } = block {
+            if let Block::Inserted { text, .. } = block {
                 self.orphans.extend(text.into_orphan());
             }
         }
@@ -508,7 +510,7 @@ impl Output {
 
     /// Takes a spare buffer for the next replies, if there is none yet.
     #[inline]
-    pub fn lend(&mut self, spare: &mut SpareBuffers) {
+    pub fn take_spare_buffer(&mut self, spare: &mut SpareBuffers) {
         if self.current.capacity() == 0
             && let Some(buffer) = spare.take()
         {
@@ -522,7 +524,7 @@ impl Output {
 
     /// Returns the current block if it is empty: an idle connection holds no buffer.
     #[inline]
-    pub fn release(&mut self, spare: &mut SpareBuffers) {
+    pub fn return_spare_buffer(&mut self, spare: &mut SpareBuffers) {
         if self.current.is_empty() && self.current.capacity() > 0 {
             spare.put(std::mem::take(&mut self.current));
         }

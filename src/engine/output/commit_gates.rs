@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::net::{Connection, Held};
+use crate::net::{AwaitedGates, Connection};
 use slotwise_foundation::base::clock::{boot_ms, ticks};
 use slotwise_shard::ShardGuard;
 use slotwise_shard::mesh::Place;
@@ -61,12 +61,12 @@ impl Context {
             let output = Gated::Output {
                 place: connection.place,
                 blocks: connection.output.add_commit_gate(),
-                resumes: !connection.held.has(Held::REPLICAS),
+                resumes: !connection.awaited_gates.has(AwaitedGates::REPLICAS),
             };
-            if !connection.held.is_any() {
+            if !connection.awaited_gates.is_any() {
                 connection.timing.waits_since = ticks();
             }
-            connection.held.add(Held::REPLICAS);
+            connection.awaited_gates.add(AwaitedGates::REPLICAS);
             self.commit_gates.push_back((condition, output));
         }
     }
@@ -135,7 +135,7 @@ impl Core {
                     false => clients.shut_down(cx, &mut connection),
                 }
                 if resumes {
-                    connection.held.remove(Held::REPLICAS);
+                    connection.awaited_gates.remove(AwaitedGates::REPLICAS);
                     connection.timing.commit += connection.timing.end_wait(ticks());
                     clients.resume(cx, &mut connection);
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::net::{Connection, Held as Waits, Hold};
+use crate::net::{AwaitedGates, Connection, Hold};
 use slotwise_foundation::base::clock::ticks;
 use slotwise_shard::Shard;
 use slotwise_shard::mesh::message::CoreMessage;
@@ -24,7 +24,7 @@ impl Aof {
     #[inline]
     pub fn awaits_disk(&self, cx: &Context, connection: &Connection) -> bool {
         let unlogged = connection.unlogged;
-        cx.gates.notes_reads && unlogged.round == cx.round.number()
+        cx.restrictions.notes_reads && unlogged.round == cx.round.number()
             || !cx.links.commits.includes(unlogged.commit)
     }
 
@@ -152,14 +152,14 @@ impl Aof {
         }
         let commit = cx.round.take_commit();
         let is_free = positions.is_empty() && cx.links.commits.includes(commit);
-        let notes_reads = cx.gates.notes_reads;
+        let notes_reads = cx.restrictions.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         clients.connections.for_each_dirty(|connection| {
             let blocks = connection.output.close();
             let is_unaffected = notes_reads && take_unaffected(connection, shard);
             // Output of a connection that has a closed gate waits for that gate, even if this turn's does not depend on the
             // disk.
-            if (is_free || is_unaffected) && connection.gates == 0 {
+            if (is_free || is_unaffected) && connection.disk_gates == 0 {
                 connection.output.pass(Hold::Disk, blocks);
             }
         });
@@ -205,7 +205,7 @@ impl Aof {
         positions: Vec<LogPosition>,
         commit: u64,
     ) {
-        let notes_reads = cx.gates.notes_reads;
+        let notes_reads = cx.restrictions.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         let mut outputs = Vec::with_capacity(connections.dirty());
         let (round, now) = (cx.round.number() - 1, ticks());
@@ -215,13 +215,15 @@ impl Aof {
             }
             let blocks = connection.output.close();
             // Messages from other clients do not extend a wait, but its own writes do.
-            if !connection.held.has(Waits::DISK) || connection.unlogged.round >= round {
-                connection.held.add(Waits::DISK);
-                connection.held_to = blocks;
+            if !connection.awaited_gates.has(AwaitedGates::DISK)
+                || connection.unlogged.round >= round
+            {
+                connection.awaited_gates.add(AwaitedGates::DISK);
+                connection.resumes_after_block = blocks;
                 connection.timing.waits_since = now;
             }
-            connection.gates += 1;
-            connection.gated_to = blocks;
+            connection.disk_gates += 1;
+            connection.disk_gated_to = blocks;
             outputs.push((connection.place, blocks));
         });
         // A fragment waits for its commit at its home core.
@@ -299,11 +301,11 @@ impl Aof {
             }
             return;
         };
-        connection.gates -= 1;
+        connection.disk_gates -= 1;
         if let Some(blocks) = may_leave {
             connection.output.pass(Hold::Disk, blocks);
-            if blocks >= connection.held_to {
-                connection.held.remove(Waits::DISK);
+            if blocks >= connection.resumes_after_block {
+                connection.awaited_gates.remove(AwaitedGates::DISK);
                 connection.timing.disk += connection.timing.end_wait(ticks());
             }
             clients.resume(cx, &mut connection);

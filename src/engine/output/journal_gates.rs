@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::net::{Connection, Exposure, Held, Hold};
+use crate::net::{AwaitedGates, Connection, Exposure, Hold};
 use slotwise_dispatch::spec::{Flags, Group};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
@@ -190,14 +190,14 @@ impl Context {
             JournalWait::Position(position) => NonZeroU64::new(position),
             JournalWait::Commit(_) => None,
         };
-        if !connection.held.is_any() {
+        if !connection.awaited_gates.is_any() {
             connection.timing.waits_since = ticks();
         }
         let (blocks, resumes) = (
             connection.output.add_journal_gate(),
-            !connection.held.has(Held::JOURNAL),
+            !connection.awaited_gates.has(AwaitedGates::JOURNAL),
         );
-        connection.held.add(Held::JOURNAL);
+        connection.awaited_gates.add(AwaitedGates::JOURNAL);
         self.journal_gates.new_writers += usize::from(exposure.may_write);
         self.counters().journal_waits.add(1);
         self.journal_gates.push(
@@ -303,7 +303,7 @@ impl Core {
                     };
                     connection.output.open_journal_gate(blocks);
                     if resumes {
-                        connection.held.remove(Held::JOURNAL);
+                        connection.awaited_gates.remove(AwaitedGates::JOURNAL);
                         connection.timing.disk += connection.timing.end_wait(now);
                         clients.resume(cx, &mut connection);
                         clients.moving.leave_if_due(cx, &mut connection);

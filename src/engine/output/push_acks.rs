@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::net::{Connection, Held, Hold};
+use crate::net::{AwaitedGates, Connection, Hold};
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::{CoreMessage, Push, Writer};
 use slotwise_shard::pubsub::{Group, Tracker};
@@ -40,8 +40,8 @@ pub(crate) struct PushAcks {
     client: u64,
     /// Cores with clients that these concern.
     cores: Cores,
-    /// Groups whose cores are among them: each group counts its clients once, not for each key.
-    groups: Vec<Arc<Group>>,
+    /// Groups whose cores are among them: each prefix counts its clients once, not for each key.
+    prefixes: Vec<Arc<Group>>,
     /// Questions of connections of other cores. The pushes before them leave with this turn's output.
     asked: Vec<Writer>,
     /// The same of the turn before, whose output has left.
@@ -83,22 +83,22 @@ impl PushAcks {
     }
 
     /// The same for all clients that track a prefix.
-    pub fn note_group(&mut self, client: u64, group: &Arc<Group>) {
-        let is_known = |known: &Arc<Group>| Arc::ptr_eq(known, group);
-        if self.client == client && self.groups.iter().any(is_known) {
+    pub fn note_prefix_trackers(&mut self, client: u64, prefix: &Arc<Group>) {
+        let is_known = |known: &Arc<Group>| Arc::ptr_eq(known, prefix);
+        if self.client == client && self.prefixes.iter().any(is_known) {
             return;
         }
-        for tracker in &group.trackers {
+        for tracker in &prefix.trackers {
             self.note_tracker(client, tracker);
         }
         if self.client == client {
-            self.groups.push(group.clone());
+            self.prefixes.push(prefix.clone());
         }
     }
 
     fn forget(&mut self) {
         self.cores.clear();
-        self.groups.clear();
+        self.prefixes.clear();
     }
 
     /// Whether a client has changed keys that others cache, and its connection does not wait for them yet.
@@ -112,7 +112,7 @@ impl PushAcks {
         if self.client != client {
             return Cores::new();
         }
-        self.groups.clear();
+        self.prefixes.clear();
         std::mem::take(&mut self.cores)
     }
 
@@ -225,7 +225,7 @@ impl Outbox {
         for core in cores {
             self.push_to(cx, usize::from(*core), Push::AckRequest(writer));
             connection.missing_acks += 1;
-            connection.held.add(Held::PUSHES);
+            connection.awaited_gates.add(AwaitedGates::PUSHES);
             connection.output.hold(Hold::Pushes);
         }
     }
@@ -265,7 +265,7 @@ impl Clients {
         for place in std::mem::take(&mut self.outbox.acks.released) {
             if let Some(mut connection) = self.connections.take(place) {
                 if connection.missing_acks == 0 {
-                    connection.held.remove(Held::PUSHES);
+                    connection.awaited_gates.remove(AwaitedGates::PUSHES);
                     self.resume(cx, &mut connection);
                 }
                 self.put_back(cx, connection);

@@ -15,14 +15,14 @@ use crate::context::Context;
 use crate::core::Core;
 
 impl Context {
-    /// Derives this core's gates from the load in progress. Messages only say when to do so, because those of different senders
+    /// Derives this core's restrictions from the load in progress. Messages only say when to do so, because those of different senders
     /// may arrive in any order.
-    pub fn update_loading_gates(&mut self) {
+    pub fn update_loading_restrictions(&mut self) {
         let load = self.observatory.snapshots.loading.current();
-        self.gates.loading_beside = load == Some(Load::AsyncFullSync);
-        self.gates.loading = load.is_some() && !self.gates.loading_beside;
+        self.restrictions.loading_beside = load == Some(Load::AsyncFullSync);
+        self.restrictions.loading = load.is_some() && !self.restrictions.loading_beside;
         self.refresh_home();
-        if !self.gates.loading {
+        if !self.restrictions.loading {
             self.tiers.end_shortage(); // the sweeps so far have not seen the new data
             self.due_tasks.append(&mut self.tasks_after_loading);
         }
@@ -30,7 +30,7 @@ impl Context {
 
     /// Tells all cores that a load has begun or ended, and wakes the control core, where a role change may be waiting.
     pub fn announce_loading(&mut self) {
-        self.update_loading_gates();
+        self.update_loading_restrictions();
         self.send_to_others(|| CoreMessage::LoadingChanged);
         self.links.control().wake_by_event();
     }
@@ -45,8 +45,8 @@ impl Core {
 
     /// A load has begun or ended.
     pub(crate) fn on_loading_changed(&mut self) {
-        self.cx.update_loading_gates();
-        if self.cx.gates.loading {
+        self.cx.update_loading_restrictions();
+        if self.cx.restrictions.loading {
             self.abandon_stalled();
         } else {
             self.cx.links.control().wake_by_event(); // startup does not tell it
@@ -59,7 +59,7 @@ impl Core {
 /// client already, and the message that says so may still be on its way here.
 #[cold]
 pub fn check_loading(cx: &mut Context) {
-    cx.update_loading_gates();
+    cx.update_loading_restrictions();
 }
 
 /// Stores a batch of loaded keys.

@@ -50,7 +50,7 @@ impl Rewriting {
     pub fn rewrites_tick(&mut self, cx: &mut Context) {
         let status = cx.observatory.snapshots.clone();
         let (log, saves) = (&status.log, &status.saves);
-        if cx.gates.loading || cx.stopping {
+        if cx.restrictions.loading || cx.stopping {
             return;
         }
         if let Some(rewrite) = self.cut_due.take() {

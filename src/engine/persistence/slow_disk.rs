@@ -117,7 +117,7 @@ impl Aof {
     pub fn begin_gating(&mut self, cx: &mut Context) {
         self.slow = true;
         cx.round.begin_gating();
-        cx.gates.notes_reads = !cx.journal().is_open();
+        cx.restrictions.notes_reads = !cx.journal().is_open();
     }
 
     /// Gates the output of all connections.
@@ -140,7 +140,7 @@ impl Aof {
         if !self.is_idle() {
             return;
         }
-        (self.slow, cx.gates.notes_reads) = (false, false);
+        (self.slow, cx.restrictions.notes_reads) = (false, false);
         if cx.round.is_ungated() {
             return;
         }
@@ -264,7 +264,7 @@ pub fn note_read_of(
 /// Before a request is refused: an error such as MISCONF depends on no data, so it must not wait for the disk.
 pub fn note_refusal(cx: &Context, connection: &mut Connection) {
     connection.exposure.add(0, 0);
-    if cx.gates.notes_reads && connection.batch.is_none() {
+    if cx.restrictions.notes_reads && connection.batch.is_none() {
         is_unaffected(cx, connection);
     }
 }

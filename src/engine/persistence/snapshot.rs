@@ -128,7 +128,7 @@ impl Saving {
             self.paused_at = Some(ticks());
         } else if least > 0 {
             let is_paced =
-                cx.ns_since(self.last_request) < PACED_NS && !cx.gates.snapshot_memory_full;
+                cx.ns_since(self.last_request) < PACED_NS && !cx.restrictions.snapshot_memory_full;
             self.paused_at = is_paced.then(ticks);
         }
     }
@@ -149,7 +149,7 @@ impl Saving {
                 saves.set_failed(true);
             }
         }
-        if cx.gates.loading || cx.stopping || saves.under_way().is_some() {
+        if cx.restrictions.loading || cx.stopping || saves.under_way().is_some() {
             return;
         }
         let seconds = cx.clock.steady_ms() / 1000;

@@ -284,16 +284,16 @@ impl Following {
         false
     }
 
-    /// Admits a command of the stream, which passes all gates. True if the command was queued.
+    /// Admits a command of the stream, which no restriction refuses. True if the command was queued.
     #[cold]
-    pub fn gate_feed(
+    pub fn admit_feed(
         &mut self,
         cx: &mut Context,
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
     ) -> bool {
-        let trouble = cx.gates.trouble.filter(|&of| of != Trouble::Behind);
+        let trouble = cx.restrictions.trouble.filter(|&of| of != Trouble::Behind);
         if trouble.is_some() && command.spec.flags.has(Flags::WRITE) {
             self.warn_of_disk_error(cx);
         }
@@ -718,7 +718,7 @@ impl Core {
         feed.base = feed.given;
         feed.given += bytes.len() as u64;
         let free = !connection.state.is_waiting()
-            && !connection.held.is_any()
+            && !connection.awaited_gates.is_any()
             && !connection.ready
             && connection.pending_input() == 0
             && self.cx.shard.is_some()
@@ -772,9 +772,9 @@ fn report_feed_end(cx: &Context, link: u64, db: u32, broken: bool) {
 
 /// Whether the stream has to wait for a busy script or for the disk.
 fn is_stream_blocked(cx: &Context) -> bool {
-    cx.gates.busy
-        || cx.gates.trouble == Some(Trouble::Behind)
-        || cx.gates.snapshot_memory_full
+    cx.restrictions.busy
+        || cx.restrictions.trouble == Some(Trouble::Behind)
+        || cx.restrictions.snapshot_memory_full
         || cx.is_journal_behind()
 }
 

@@ -36,16 +36,16 @@ impl Clients {
     /// Called between requests, after the next tick has been scheduled. While the home shard is lent, the last state holds.
     #[inline]
     pub(crate) fn update_backpressure(&mut self, cx: &mut Context) {
-        let was_on = cx.gates.stream_backpressure;
+        let was_on = cx.restrictions.stream_backpressure;
         if let Some(shard) = &cx.shard {
             let is_stream_behind = shard.flow.as_ref().is_some_and(|flow| {
                 let throttle = flow.replica_throttle();
                 (self.throttle_view).holds_writers(throttle, cx.clock.turn())
                     || flow.has_backpressure()
             });
-            cx.gates.stream_backpressure = is_stream_behind || cx.is_journal_behind();
+            cx.restrictions.stream_backpressure = is_stream_behind || cx.is_journal_behind();
         }
-        if cx.gates.stream_backpressure {
+        if cx.restrictions.stream_backpressure {
             cx.cron.bring_forward(cx.clock.steady_ms() + POLL_MS);
         } else if was_on {
             self.retry(cx, Awaited::Pause);

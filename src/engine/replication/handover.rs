@@ -3,7 +3,7 @@
 //! First its receive operation is cancelled and its replies are sent. Then nothing of it is left on this core, and the socket,
 //! the facts about the client and the input read so far go to the control core as one message.
 
-use crate::net::{Awaited, Connection, Held, Leaving};
+use crate::net::{Awaited, AwaitedGates, Connection, Leaving};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_io::tls::Peer;
 use slotwise_shard::mesh::control_message::{Candidate, ControlMessage};
@@ -61,7 +61,7 @@ impl Clients {
             return Some(connection);
         }
         // Other cores that have still to tell their clients of its changes answer here (`output/push_acks.rs`).
-        let awaits_answers = connection.held.has(Held::PUSHES);
+        let awaits_answers = connection.awaited_gates.has(AwaitedGates::PUSHES);
         if connection.receiving || !connection.output.is_done() || awaits_answers {
             return Some(connection);
         }

@@ -24,22 +24,22 @@ const MISDIRECTED_FOR_MS: i64 = 10_000;
 /// What happens to requests for data.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// They run. This is so outside a group too.
+    /// They run. This is so outside a standalone group too.
     #[default]
     Open,
     /// They wait, because the role is changing.
-    Held,
+    Paused,
     /// They get this error.
     Refused(ErrorReply),
 }
 
-/// The state of the group on one core.
+/// The state of the standalone group on one core.
 #[derive(Default)]
 pub(crate) struct Member {
-    /// The last map from the control core; `None` outside a group.
+    /// The last map from the control core; `None` outside a standalone group.
     pub map: Option<Arc<SlotMap>>,
     access: Access,
-    /// Since when this member has been a replica of its group, in milliseconds on the steady clock.
+    /// Since when this member has been a replica of its standalone group, in milliseconds on the steady clock.
     replica_since_ms: Option<i64>,
 }
 
@@ -66,8 +66,8 @@ impl Member {
     }
 }
 
-/// Called when a request has been answered with READONLY. A replica of a group answers the requests that it has received from that
-/// client, and then closes the connection. Many libraries look for the primary only when they lose their connection.
+/// Called when a request has been answered with READONLY. A replica in a standalone group answers the requests that it has received
+/// from that client, and then closes the connection. Many libraries look for the primary only when they lose their connection.
 #[cold]
 pub(crate) fn dismiss_writer(cx: &Context, connection: &mut Connection) {
     if cx.member.replica_since_ms.is_some() {
@@ -134,15 +134,15 @@ impl Clients {
         let Some(facts) = cx.member.map.as_ref().map(|map| map.facts()) else {
             return;
         };
-        let is_replica_of_group = facts.is_replica && cx.role.is_replica;
+        let is_replica_of_member = facts.is_replica && cx.role.is_replica;
         let access = match &facts.outage {
-            Some(_) if cx.role.is_replica => Access::Open, // it replicates a server outside the group
+            Some(_) if cx.role.is_replica => Access::Open, // it replicates a server outside the standalone group
             Some(error) => Access::Refused(error.clone()),
-            None if facts.awaits_promotion && !facts.is_down => Access::Held,
-            None if facts.is_replica != cx.role.is_replica => Access::Held,
+            None if facts.awaits_promotion && !facts.is_down => Access::Paused,
+            None if facts.is_replica != cx.role.is_replica => Access::Paused,
             None => Access::Open,
         };
-        if is_replica_of_group {
+        if is_replica_of_member {
             (cx.member.replica_since_ms).get_or_insert(cx.clock.steady_ms());
         } else if !cx.role.is_replica {
             cx.member.replica_since_ms = None;
@@ -156,7 +156,7 @@ impl Clients {
 
     /// Closes all clients but the primary's stream, and those that have caused the change and wait for its end.
     fn close_applications(&mut self, cx: &mut Context) {
-        // Only a member that replicates a server outside its group accepts REPLICAOF, which may also be part of an EXEC.
+        // Only a member that replicates a server outside its standalone group accepts REPLICAOF, which may also be part of an EXEC.
         let accepts_replicaof = cx.member.replica_since_ms.is_none()
             && (cx.member.map.as_ref()).is_some_and(|map| !map.facts().is_replica);
         let stays = |connection: &Connection| {

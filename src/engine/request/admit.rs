@@ -1,6 +1,6 @@
 //! Decides whether a request may run now, by the state of its client, the server and the cluster.
 //!
-//! A plain client of a server with open gates passes after one check. All others take the slow way: permissions, MULTI's queue,
+//! A plain client of a server without restrictions passes after one check. All others take the slow way: permissions, MULTI's queue,
 //! CLIENT REPLY, CLIENT PAUSE, memory, MONITOR.
 
 use crate::net::{Awaited, Connection};
@@ -29,11 +29,11 @@ use crate::persistence::slow_disk::{note_read, note_refusal};
 use crate::replication::member::dismiss_misdirected_publisher;
 use crate::request::checks::{self, Obstacle};
 use crate::request::parse::{Found, Item, resolve_command};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::request::reply_limit::Verdict;
 
 impl Clients {
-    /// Answers or suspends a request that has not passed the gate.
+    /// Answers or suspends a request that has not passed the admission checks.
     #[cold]
     fn stop_at(
         &mut self,
@@ -41,14 +41,14 @@ impl Clients {
         connection: &mut Connection,
         (command, args): (&'static Registered, &Args<'_>),
         obstacle: Obstacle,
-    ) -> Flow {
+    ) -> Disposition {
         let error = match obstacle {
             Obstacle::Paused | Obstacle::Throttled => {
                 connection.is_paused =
                     matches!(obstacle, Obstacle::Paused) && connection.batch.is_none();
                 return self.suspended.defer(cx, connection, Awaited::Pause);
             }
-            Obstacle::NeedsShard => return Flow::Hold,
+            Obstacle::NeedsShard => return Disposition::Wait,
             Obstacle::Refused(refusal) => {
                 note_refusal(cx, connection);
                 return self.reject(cx, connection, command, args, refusal);
@@ -76,7 +76,7 @@ impl Clients {
         cx: &mut Context,
         connection: &mut Connection,
         command: &'static Registered,
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let bytes = [connection.output.allocated(), connection.output.owed()];
         match cx.check_replies(command, bytes, &mut connection.limit_reached_at) {
             Verdict::Run => None,
@@ -85,22 +85,22 @@ impl Clients {
             }
             Verdict::Close => {
                 self.close_over_budget(cx, connection);
-                Some(Flow::Stop)
+                Some(Disposition::Stop)
             }
         }
     }
 
     /// Updates the admission state that other threads change: busy scripts, disk errors, replicas and snapshot memory.
     #[inline]
-    pub(crate) fn update_gates(&mut self, cx: &mut Context) {
-        cx.gates.busy = cx.scripting.is_busy();
+    pub(crate) fn update_restrictions(&mut self, cx: &mut Context) {
+        cx.restrictions.busy = cx.scripting.is_busy();
         cx.journal_gates.is_on = cx.uses_journal();
         cx.update_disk_trouble();
         let config = &cx.config;
-        cx.gates.lacks_replicas =
+        cx.restrictions.lacks_replicas =
             config.min_replicas_to_write > 0 && cx.observatory.replication.lacks(config);
         let is_memory_full = cx.observatory.snapshots.saves.is_memory_full();
-        if is_memory_full != cx.gates.snapshot_memory_full {
+        if is_memory_full != cx.restrictions.snapshot_memory_full {
             cx.set_snapshot_memory_full(is_memory_full);
             if !is_memory_full {
                 self.retry(cx, Awaited::Pause);
@@ -118,7 +118,7 @@ impl Context {
         // The logs end a moment after `CONFIG SET appendonly no` has replied. Their errors must refuse no write meanwhile.
         let applies = |trouble: &Trouble| config.appendonly || *trouble == Trouble::Snapshot;
         let trouble = self.observatory.snapshots.trouble(stops_writes);
-        self.gates.trouble = trouble.filter(applies);
+        self.restrictions.trouble = trouble.filter(applies);
     }
 }
 
@@ -126,8 +126,10 @@ impl Core {
     /// Whether writes may have to wait for replication, a snapshot, a slot migration or eviction, while reads continue.
     #[inline]
     pub(super) fn throttles_writes(&self) -> bool {
-        let gates = &self.cx.gates;
-        gates.stream_backpressure | gates.snapshot_memory_full | self.memory.delays_writes()
+        let restrictions = &self.cx.restrictions;
+        restrictions.stream_backpressure
+            | restrictions.snapshot_memory_full
+            | self.memory.delays_writes()
             || self.cx.slots.map().is_some_and(|map| map.holds_writes())
     }
 
@@ -138,7 +140,7 @@ impl Core {
         connection: &mut Connection,
         all: &Args<'_>,
         later: &[Item],
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let client = &connection.client;
         if client.primary
             || !client.authenticated
@@ -164,7 +166,7 @@ impl Core {
         Some(self.clients.suspended.defer(cx, connection, reason))
     }
 
-    /// Checks the gates. A plain client of a server with open gates passes after one check. Returns whether the reply is
+    /// Admits a request. A plain client of a server without restrictions passes after one check. Returns whether the reply is
     /// suppressed (CLIENT REPLY), or what follows if the command does not run now. It `is_alone` if it joins no batch.
     #[inline]
     pub(crate) fn admit(
@@ -174,22 +176,22 @@ impl Core {
         args: &mut Args<'_>,
         previous: Option<&'static Registered>,
         is_alone: bool,
-    ) -> Result<bool, Flow> {
+    ) -> Result<bool, Disposition> {
         let command = found.command;
         if self.cx.links.locks.has_any()
             && connection.client.authenticated
-            && let Some(flow) =
+            && let Some(disposition) =
                 self.long
                     .await_keys(&self.cx, &mut self.clients, connection, command, args)
         {
-            return Err(flow);
+            return Err(disposition);
         }
         if connection.output.blocks() > 0
-            && let Some(flow) = self
-                .clients
-                .limit_pipeline(&mut self.cx, connection, command)
+            && let Some(disposition) =
+                self.clients
+                    .limit_pipeline(&mut self.cx, connection, command)
         {
-            return Err(flow);
+            return Err(disposition);
         }
         if self.memory.is_short() {
             measure_results(&self.cx, connection);
@@ -211,35 +213,37 @@ impl Core {
         };
         let mut muted = false;
         if !connection.client.is_plain()
-            || self.cx.has_gates()
+            || self.cx.has_restrictions()
             || room != Room::Enough
-            || command.spec.flags.any(self.cx.gates.refused)
+            || command.spec.flags.any(self.cx.restrictions.refused)
         {
             if connection.client.primary {
                 if connection.batch.is_some() && self.cx.has_monitors() {
-                    return Err(Flow::Hold);
+                    return Err(Disposition::Wait);
                 }
                 if self
                     .following
-                    .gate_feed(&mut self.cx, connection, command, args)
+                    .admit_feed(&mut self.cx, connection, command, args)
                 {
-                    return Err(Flow::Next);
+                    return Err(Disposition::Next);
                 }
             } else {
                 if connection.client.tracking.is_some() {
                     if self.cx.shard.is_none() && is_alone {
-                        return Err(Flow::Hold);
+                        return Err(Disposition::Wait);
                     }
                     end_caching(&mut connection.client, previous);
                 }
                 if connection.client.asking {
                     if connection.batch.is_some() {
-                        return Err(Flow::Hold);
+                        return Err(Disposition::Wait);
                     }
                     end_asking(&mut connection.client, previous);
                 }
-                if let Some(flow) = self.gate(connection, command, args, room, is_alone) {
-                    return Err(flow);
+                if let Some(disposition) =
+                    self.admit_in_full(connection, command, args, room, is_alone)
+                {
+                    return Err(disposition);
                 }
                 muted = connection.client.reply_mode != ReplyMode::On;
                 args.caller = connection.client.caller();
@@ -255,29 +259,29 @@ impl Core {
                 .clients
                 .stop_at(&mut self.cx, connection, (command, args), obstacle));
         }
-        if self.cx.gates.notes_reads {
+        if self.cx.restrictions.notes_reads {
             note_read(&self.cx, connection, command, args, found.slot);
         }
         Ok(muted)
     }
 
-    /// The slow way: gates, MULTI's queue, CLIENT REPLY, CLIENT PAUSE, MONITOR. `None` lets the command run.
+    /// The slow way: restrictions, MULTI's queue, CLIENT REPLY, CLIENT PAUSE, MONITOR. `None` lets the command run.
     #[cold]
-    fn gate(
+    fn admit_in_full(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
         room: Room,
         is_alone: bool,
-    ) -> Option<Flow> {
-        self.cx.gates.out_of_memory = room == Room::Nothing;
+    ) -> Option<Disposition> {
+        self.cx.restrictions.out_of_memory = room == Room::Nothing;
         // A replica refuses a request only after it is known that the request is for this node.
         if connection.client.is_plain_but_restricted()
             && !connection.client.redirects
-            && !self.cx.has_gates()
-            && !self.cx.gates.read_only
-            && !self.cx.gates.snapshot_memory_full
+            && !self.cx.has_restrictions()
+            && !self.cx.restrictions.read_only
+            && !self.cx.restrictions.snapshot_memory_full
             && room == Room::Enough
         {
             // Permissions do not depend on the open batch.
@@ -286,7 +290,7 @@ impl Core {
                 command,
                 &connection.client,
                 args,
-                self.cx.gates,
+                self.cx.restrictions,
             );
             return outcome.err().map(|refusal| {
                 self.clients
@@ -295,14 +299,14 @@ impl Core {
         }
         // Requests in the open batch may free memory.
         if connection.batch.is_some() && room != Room::Enough {
-            return Some(Flow::Hold);
+            return Some(Disposition::Wait);
         }
         if connection.client.announcing && !command.changes_subscriptions() {
             connection.state.wait_for(Awaited::Confirmation);
-            return Some(Flow::Hold);
+            return Some(Disposition::Wait);
         }
         connection.client.take_turn();
-        if self.cx.gates.loading {
+        if self.cx.restrictions.loading {
             check_loading(&mut self.cx);
         }
         if let Err(obstacle) = checks::check(&self.cx, &connection.client, command, args) {
@@ -311,7 +315,7 @@ impl Core {
                     .stop_at(&mut self.cx, connection, (command, args), obstacle),
             );
         }
-        if self.cx.gates.read_only && matches!(command.spec.name, "PUBLISH" | "SPUBLISH") {
+        if self.cx.restrictions.read_only && matches!(command.spec.name, "PUBLISH" | "SPUBLISH") {
             dismiss_misdirected_publisher(&self.cx, connection);
         }
         if room == Room::Later {
@@ -329,12 +333,12 @@ impl Core {
             queue(multi, command, args);
             self.clients
                 .write_reply(connection, |reply| reply.simple("QUEUED"));
-            return Some(Flow::Next);
+            return Some(Disposition::Next);
         }
         if connection.client.heavy
-            && let Some(flow) = self.decode_ahead(connection, command, args)
+            && let Some(disposition) = self.decode_ahead(connection, command, args)
         {
-            return Some(flow);
+            return Some(disposition);
         }
         if is_alone {
             show_on_arrival(&mut self.cx, &connection.client, command, args);
@@ -400,8 +404,8 @@ pub(super) fn admits_all(
         .any(|name| cx.links.locks.waiters(name).is_some())
     };
     (client.is_plain() || client.primary)
-        && !(cx.has_gates() || memory.is_short())
-        && (client.primary || !(cx.has_backpressure() || flags.any(cx.gates.refused)))
+        && !(cx.has_restrictions() || memory.is_short())
+        && (client.primary || !(cx.has_backpressure() || flags.any(cx.restrictions.refused)))
         && map.is_none_or(|map| items.iter().all(|it| map.serves(it.slot)))
         && !(cx.links.locks.has_any() && items.iter().any(is_locked))
 }

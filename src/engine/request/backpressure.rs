@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::request::dependent::dependent_ranges;
 use crate::request::parse::{Item, Shape, resolve_command};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 
 /// A batch may reserve this fraction of the free allowance.
 const BATCH_DIVISOR: usize = 4;
@@ -83,7 +83,7 @@ pub(super) fn hold(
     connection: &mut Connection,
     all: &Args<'_>,
     items: &[Item],
-) -> Option<Flow> {
+) -> Option<Disposition> {
     if connection.may_exceed_allowance() || !cx.has_backpressure() {
         return None;
     }
@@ -102,8 +102,8 @@ pub(super) fn hold(
     let query = resolve(&items[0]).and_then(|it| it.query(&items[0].args(all)));
     if connection.batch.is_none() && query.is_some() {
         return hold_unsized(cx, connection, usize::MAX);
-    } else if let Some(flow) = hold_for_output(cx, connection) {
-        return Some(flow);
+    } else if let Some(disposition) = hold_for_output(cx, connection) {
+        return Some(disposition);
     }
     // For another shard, its holder decides.
     let is_home = |it: &&Item| it.is_simple() && shard_of(it.slot, cx.shards) == cx.index;
@@ -121,12 +121,16 @@ pub(super) fn hold(
         connection.state.wait_for(Awaited::Allowance);
         cx.await_allowance(connection.place, bytes);
     }
-    Some(Flow::Hold)
+    Some(Disposition::Wait)
 }
 
 /// Under backpressure: lets the core send first. Inline requests are deferred together, so that no other client runs between them.
 #[cold]
-pub(super) fn hold_inline(cx: &mut Context, it: &mut Connection, items: &[Item]) -> Option<Flow> {
+pub(super) fn hold_inline(
+    cx: &mut Context,
+    it: &mut Connection,
+    items: &[Item],
+) -> Option<Disposition> {
     let is_exempt = it.may_exceed_allowance() || cx.allowance.probing == Some(it.place);
     let mut commands = items.iter().filter_map(|item| item.command);
     let may_grow = !is_exempt && commands.any(|it| it.name != "get" && may_be_large(cx, it));
@@ -134,19 +138,19 @@ pub(super) fn hold_inline(cx: &mut Context, it: &mut Connection, items: &[Item])
 }
 
 /// Holds a request until the client has read earlier replies.
-fn hold_for_output(cx: &Context, connection: &mut Connection) -> Option<Flow> {
+fn hold_for_output(cx: &Context, connection: &mut Connection) -> Option<Disposition> {
     let waits = awaits_output(cx, connection);
     if waits && connection.batch.is_none() {
         cx.counters().in_flight_waits.add(1);
         connection.state.wait_for(Awaited::Output);
     }
-    waits.then_some(Flow::Hold)
+    waits.then_some(Disposition::Wait)
 }
 
-fn defer(cx: &mut Context, connection: &mut Connection) -> Flow {
+fn defer(cx: &mut Context, connection: &mut Connection) -> Disposition {
     connection.state.wait_for(Awaited::Allowance);
     cx.allowance.defer(connection);
-    Flow::Hold
+    Disposition::Wait
 }
 
 /// Holds a request that may need this many bytes on other cores. Under backpressure, each core runs one such request at a time.
@@ -154,7 +158,7 @@ pub(super) fn hold_unsized(
     cx: &mut Context,
     connection: &mut Connection,
     bytes: usize,
-) -> Option<Flow> {
+) -> Option<Disposition> {
     if bytes < cx.allowance.large || connection.may_exceed_allowance() || !cx.has_backpressure() {
         return None;
     }
@@ -189,7 +193,7 @@ pub(super) fn reserve_replies(
     connection: &mut Connection,
     items: &[Item],
     planned: Range<usize>,
-) -> Result<usize, Flow> {
+) -> Result<usize, Disposition> {
     let free = match connection.pacing.is_exempt {
         true => cx.allowance.limit,
         false => cx.free_allowance(),
@@ -214,7 +218,7 @@ fn reserve_first_replies(
     items: &[Item],
     planned: Range<usize>,
     most: usize,
-) -> Result<usize, Flow> {
+) -> Result<usize, Disposition> {
     let mut next = planned.start;
     let ranges = dependent_ranges(items).skip_while(|it| it.end <= planned.start);
     for range in ranges.take_while(|it| it.start < planned.end) {
@@ -241,7 +245,7 @@ fn reserve_first_replies(
     }
     (next > planned.start)
         .then_some(next - planned.start)
-        .ok_or(Flow::Hold)
+        .ok_or(Disposition::Wait)
 }
 
 #[inline]

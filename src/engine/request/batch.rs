@@ -250,8 +250,9 @@ impl Exchange {
     ) -> (&'a mut Batch, &mut Pool) {
         if connection.batch.is_none() {
             // Under a slow disk, a fragment returns early only if none of its requests depends on unwritten data.
-            let may_share =
-                plan.order() == Order::Split && !connection.client.primary && !cx.gates.notes_reads;
+            let may_share = plan.order() == Order::Split
+                && !connection.client.primary
+                && !cx.restrictions.notes_reads;
             let batch = self.new_batch(cx, connection, may_share);
             connection.batch.insert(batch).follows_messages = connection.client.subscribed;
         }

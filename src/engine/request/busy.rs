@@ -13,7 +13,7 @@ use crate::cluster::slots::redirection_at_exit;
 use crate::context::{Context, Held};
 use crate::core::Core;
 use crate::messages::has_mail;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::transaction::multi::forget_watch;
 
 impl Clients {
@@ -24,7 +24,7 @@ impl Clients {
         cx: &mut Context,
         connection: &mut Connection,
         command: &Registered,
-    ) -> Flow {
+    ) -> Disposition {
         let error = busy_error(cx);
         self.refuse_command(cx, connection, command, &error)
     }
@@ -36,7 +36,7 @@ impl Core {
     pub(crate) fn busy_turn(&mut self, held: &mut Held) {
         self.cx.clock.read();
         self.cx.counters().turns.add(1);
-        self.cx.gates.busy = self.cx.scripting.is_busy();
+        self.cx.restrictions.busy = self.cx.scripting.is_busy();
         self.aof.flush_fragments(&mut self.cx);
         // Earlier replies and the script's own one depend on what they have read; refusals do not.
         let commit = self.cx.round.commit();
@@ -143,7 +143,7 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
 
 /// The error for all clients while a script is over its time limit, or the server loads its data.
 pub fn busy_error(cx: &Context) -> ErrorReply {
-    if cx.gates.loading {
+    if cx.restrictions.loading {
         return ErrorReply::LOADING;
     }
     match cx.scripting.scripts().scripts.busy_ones().first() {

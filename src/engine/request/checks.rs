@@ -1,4 +1,5 @@
-//! The gate: decides whether a request may take effect now, by its permissions, its slot, the server's role and state, and pauses.
+//! The admission checks decide whether a request may take effect now, by its permissions, its slot, the server's role and state, and
+//! pauses.
 //!
 //! A request that waits before it has begun stays in its connection's input, and passes admission again (`admit.rs`). One that waits
 //! within a batch returns to its home core, where [`Core::readmit`] asks the same function, [`check`]. So a pause or a slot handoff
@@ -62,19 +63,19 @@ pub(super) fn check(
         return slot;
     }
     match cx.member.access(client, command) {
-        Access::Held if !cx.gates.loading => return Err(Obstacle::Paused),
-        Access::Refused(error) if !cx.gates.loading => return refuse(error.clone()),
+        Access::Paused if !cx.restrictions.loading => return Err(Obstacle::Paused),
+        Access::Refused(error) if !cx.restrictions.loading => return refuse(error.clone()),
         _ => {}
     }
     let writes = || may_write(cx, command, args, client);
-    if cx.gates.read_only && is_being_promoted(cx) && writes() {
+    if cx.restrictions.read_only && is_being_promoted(cx) && writes() {
         return Err(Obstacle::Paused);
     }
-    if cx.gates.out_of_memory && cx.scripting.scripts().is_denied_on_oom(command, args) {
+    if cx.restrictions.out_of_memory && cx.scripting.scripts().is_denied_on_oom(command, args) {
         return refuse(ErrorReply::OUT_OF_MEMORY);
     }
-    admit::admit_now(command, client, cx.gates).map_err(Obstacle::Refused)?;
-    if cx.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
+    admit::admit_now(command, client, cx.restrictions).map_err(Obstacle::Refused)?;
+    if cx.restrictions.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
         return refuse(busy_error(cx));
     }
     if is_paused(cx, command, args, client) {
@@ -93,11 +94,11 @@ pub(super) fn is_throttled(
     command: &Registered,
     args: &Args<'_>,
 ) -> bool {
-    let waits_for_stream = cx.gates.stream_backpressure
+    let waits_for_stream = cx.restrictions.stream_backpressure
         && may_write(cx, command, args, client)
         && !is_sentinel_hello(command, args);
     waits_for_stream
-        || cx.gates.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
+        || cx.restrictions.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
 }
 
 /// A Sentinel sends its hello and its PING on one connection. If the hello waited, the Sentinel would fail a healthy primary over.
@@ -234,15 +235,15 @@ pub(super) fn readmit(
     batch: &mut Batch,
 ) -> Result<(), Paused> {
     let is_unchanged = batch.admission_version == cx.admission_version
-        && !cx.has_gates()
-        && !cx.gates.refused.any(Flags::CHANGES);
+        && !cx.has_restrictions()
+        && !cx.restrictions.refused.any(Flags::CHANGES);
     if is_unchanged || connection.client.primary {
         return Ok(());
     }
-    if cx.gates.loading {
+    if cx.restrictions.loading {
         check_loading(cx);
     }
-    cx.gates.out_of_memory = false; // the holder of the shard checks `maxmemory`
+    cx.restrictions.out_of_memory = false; // the holder of the shard checks `maxmemory`
     // The client's state is that after the batch, which may have selected a database or begun a transaction.
     let (db, multi) = (connection.client.db, connection.client.multi.take());
     let outer = cx.dependency.take();

@@ -21,7 +21,7 @@ use crate::core::Core;
 use crate::questions::Asked;
 use crate::request::parse::{Item, LOOKAHEAD, Reading, Stop};
 
-/// Most answers that the CLIENT LISTs of a group wait for, unless they were parsed together.
+/// Most answers that the CLIENT LISTs of one question wait for, unless they were parsed together.
 const ANSWERS_MAX: usize = 4096;
 
 impl Core {
@@ -29,7 +29,7 @@ impl Core {
     /// are no others. The connection waits for the answer. Returns how many requests have begun: none if there are
     /// fewer than two, or if each has to be looked at by itself.
     #[cold]
-    pub(crate) fn begin_grouped(
+    pub(crate) fn begin_combined(
         &mut self,
         connection: &mut Connection,
         bytes: &[u8],
@@ -39,7 +39,7 @@ impl Core {
         let client = &connection.client;
         let is_usual = (client.is_plain() || client.is_plain_but_restricted()) && !client.primary;
         if !is_usual
-            || self.cx.has_gates()
+            || self.cx.has_restrictions()
             || connection.batch.is_some()
             || self.cx.shard.is_none()
             || self.cx.scripting.runs()
@@ -116,7 +116,7 @@ impl Core {
     }
 }
 
-/// The question for one request, if that can be grouped and may run.
+/// The question for one request, if that can be combined with others and may run.
 fn question_of(cx: &Context, connection: &mut Connection, args: &Args<'_>) -> Option<(Ask, Asked)> {
     let command = admit::find(cx.table, args).ok()?;
     let Run::Client(handler) = command.spec.run else {
@@ -124,7 +124,14 @@ fn question_of(cx: &Context, connection: &mut Connection, args: &Args<'_>) -> Op
     };
     let is_change = command.spec.flags.has(Flags::SAVED_TOGETHER) && cx.config.cluster_enabled;
     if !(is_change || command.is(Behavior::ListsClients))
-        || admit::admit(&cx.config, command, &connection.client, args, cx.gates).is_err()
+        || admit::admit(
+            &cx.config,
+            command,
+            &connection.client,
+            args,
+            cx.restrictions,
+        )
+        .is_err()
     {
         return None;
     }

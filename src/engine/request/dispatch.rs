@@ -14,7 +14,7 @@ use slotwise_shard::transaction::plan::{Need, Order};
 
 use crate::core::Core;
 use crate::request::parse::{Found, Item, resolve_command};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::request::plan::{Plan, needs_home_shard};
 
 /// The plan of a request, and what the request needs if that plan is sequential.
@@ -29,7 +29,7 @@ impl Core {
         planned: Planned<'_>,
         args: &mut Args<'_>,
         item: &Item,
-    ) -> Flow {
+    ) -> Disposition {
         let found = match resolve_command(&self.cx, args, item) {
             Ok(found) => found,
             Err(error) => {
@@ -45,7 +45,7 @@ impl Core {
         let command = found.command;
         let previous = connection.client.last_command.replace(command);
         let is_alone = planned.0.order() == Order::Alone;
-        let flow = match self.admit(connection, found, args, previous, is_alone) {
+        let disposition = match self.admit(connection, found, args, previous, is_alone) {
             Ok(muted) => {
                 self.cx.count_requests(connection, 1);
                 if self.cx.journal_gates.is_on {
@@ -61,12 +61,12 @@ impl Core {
                     self.dispatch_wide(connection, planned, command, args, item.end)
                 }
             }
-            Err(flow) => flow,
+            Err(disposition) => disposition,
         };
-        if matches!(flow, Flow::Hold | Flow::Yield) {
+        if matches!(disposition, Disposition::Wait | Disposition::Yield) {
             connection.client.last_command = previous; // the request will come again
         }
-        flow
+        disposition
     }
 
     /// Runs a command with one key here, or adds it to the connection's batch.
@@ -79,13 +79,13 @@ impl Core {
         handler: ShardFn,
         args: &Args<'_>,
         muted: bool,
-    ) -> Flow {
+    ) -> Disposition {
         let (command, is_alone) = (found.command, plan.order() == Order::Alone);
         let owner = shard_of(found.slot, self.cx.shards);
         let mut shard =
             if is_alone && owner == self.cx.index && !self.cx.crosses_link(command, || *args) {
                 let Some(shard) = self.cx.shard.take() else {
-                    return Flow::Hold;
+                    return Disposition::Wait;
                 };
                 shard
             } else if let Plan::Borrowing(_) = plan
@@ -95,7 +95,11 @@ impl Core {
             } else {
                 self.exchange
                     .add_request(&self.cx, connection, plan, owner, (command, args));
-                return if is_alone { Flow::Stop } else { Flow::Next };
+                return if is_alone {
+                    Disposition::Stop
+                } else {
+                    Disposition::Next
+                };
             };
         debug_assert!(
             !shard.blocked.has_ready(),
@@ -137,7 +141,11 @@ impl Core {
                 connection.barrier = self.cx.links.barrier(); // it may have seen newer transactions there
             }
         }
-        if is_long { Flow::Stop } else { Flow::Next }
+        if is_long {
+            Disposition::Stop
+        } else {
+            Disposition::Next
+        }
     }
 
     /// Runs a command that is not for a single key.
@@ -149,7 +157,7 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
         end: u32,
-    ) -> Flow {
+    ) -> Disposition {
         let is_batched = plan.order() != Order::Alone;
         if !is_batched && self.cx.shard.is_none() {
             // Of the commands that a busy or loading server runs, those about clients need no shard.
@@ -158,7 +166,7 @@ impl Core {
                 _ => self.cx.refuses_most() || needs_home_shard(&self.cx, command, args),
             };
             if waits {
-                return Flow::Hold;
+                return Disposition::Wait;
             }
         }
         if connection.client.primary
@@ -166,24 +174,24 @@ impl Core {
                 .following
                 .feed_command(&self.cx, command, args, end.into())
         {
-            return Flow::Next;
+            return Disposition::Next;
         }
         if is_batched {
             let owners = need
                 .and_then(OnceCell::get)
                 .map_or(&[][..], |it| &it.owners);
             self.add_to_batch(connection, (plan, owners), command, args);
-            return Flow::Next;
+            return Disposition::Next;
         }
         if command.is_global()
-            && let Some(flow) = self
-                .defer_large_drop(connection, command, args)
-                .or_else(|| {
-                    self.clients
-                        .defer_trim(&mut self.cx, connection, command, args)
-                })
+            && let Some(disposition) =
+                self.defer_large_drop(connection, command, args)
+                    .or_else(|| {
+                        self.clients
+                            .defer_trim(&mut self.cx, connection, command, args)
+                    })
         {
-            return flow;
+            return disposition;
         }
         self.run_wide(connection, plan, command, args);
         if command.spec.flags.any(Flags::CHANGES) || is_exec(command) {
@@ -193,9 +201,9 @@ impl Core {
             || connection.batch.is_some()
             || !connection.state.is_open()
         {
-            Flow::Stop
+            Disposition::Stop
         } else {
-            Flow::Next
+            Disposition::Next
         }
     }
 }

@@ -36,13 +36,13 @@ impl Core {
         let start = out.len();
         self.apply(shard, command, handler, args, out);
         if self.long.started.is_none() {
-            let lent: usize = shard
+            let inserted: usize = shard
                 .shared_strings
                 .iter()
-                .map(|lent| lent.text.len())
+                .map(|inserted| inserted.text.len())
                 .sum();
             self.command_log
-                .ran(&mut self.cx, command, args, out.len() - start + lent);
+                .ran(&mut self.cx, command, args, out.len() - start + inserted);
         }
     }
 
@@ -226,8 +226,8 @@ impl Core {
             self.cx.clock.restart(ticks());
             return (Some(wait), 0);
         }
-        let lent = shards.any().shared_strings.iter().map(|it| it.text.len());
-        let bytes = out.len() - start + lent.sum::<usize>();
+        let inserted = shards.any().shared_strings.iter().map(|it| it.text.len());
+        let bytes = out.len() - start + inserted.sum::<usize>();
         if shards.any().is_charging() {
             let cost = (self.cx.command_ns(), bytes);
             charge(shards.iter_mut(), command, args, cost);

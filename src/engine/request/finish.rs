@@ -32,12 +32,12 @@ impl CommandLog {
         batch: &Batch,
         strings: &mut [VecDeque<Lent>],
     ) -> Option<()> {
-        if cx.gates.notes_reads {
+        if cx.restrictions.notes_reads {
             is_unaffected(cx, connection); // the replies have passed the gates of other cores
         }
         let out = connection.output.buffer();
         let start = out.len();
-        let mut lent = batch.assemble(out, strings, |command, args, spent, bytes| {
+        let mut inserted = batch.assemble(out, strings, |command, args, spent, bytes| {
             self.count_run(cx, cx.table.by_id(command), args, spent, bytes);
             // Each shard has checked only its share. One value can always be read.
             if bytes > Lent::SHORTEST
@@ -51,8 +51,8 @@ impl CommandLog {
             Ok(())
         })?;
         cx.clock.restart(ticks());
-        if !lent.is_empty() {
-            connection.output.insert(&mut lent);
+        if !inserted.is_empty() {
+            connection.output.insert(&mut inserted);
         }
         connection.end_reply(start);
         Some(())
@@ -241,12 +241,12 @@ impl Core {
             });
         }
         connection.timing.execution += summary.spent;
-        if self.cx.gates.notes_reads && summary.ended > 0 {
+        if self.cx.restrictions.notes_reads && summary.ended > 0 {
             connection.timing.disk += ticks().saturating_sub(summary.ended.max(batch.resumed)); // behind the gates of other cores
         }
         connection
             .output
-            .lend(self.clients.connections.spare_buffers());
+            .take_spare_buffer(self.clients.connections.spare_buffers());
         if is_over_budget {
             self.clients.close_over_budget(&mut self.cx, connection);
         }

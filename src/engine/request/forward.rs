@@ -96,7 +96,7 @@ impl Core {
         let owner = shard_of(found.slot, cx.shards);
         let applies = owner != cx.index
 && self.exchange.pool.open.is_none()
-            && !(cx.round.is_gating() || cx.has_gates() || cx.scripting.runs() || self.transactions.has_new())
+            && !(cx.round.is_gating() || cx.has_restrictions() || cx.scripting.runs() || self.transactions.has_new())
             // The log of the home shard has to get the connection's earlier writes first.
             && connection.unlogged.round != cx.round.number()
             && !(connection.batch.is_some() || connection.gets_pushes())

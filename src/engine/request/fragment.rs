@@ -33,9 +33,9 @@ use crate::request::query::run_job;
 use crate::transaction::multi::end_watch_on;
 use crate::transaction::script::show_script;
 
-/// Once an EXEC has replies of this size, further strings are copied instead of lent. The EXEC may overwrite each string that it has
+/// Once an EXEC has replies of this size, further strings are copied instead of inserted. The EXEC may overwrite each string that it has
 /// read, and only copies count toward the limit that keeps its replies from exhausting the memory.
-const EXEC_LENT_BYTES_MAX: usize = 16 << 20;
+const EXEC_INSERTED_BYTES_MAX: usize = 16 << 20;
 
 /// How far a fragment has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -718,7 +718,8 @@ impl<'a> Execution<'a> {
             let mut args = fragment.args(request);
             let (command, start) = (table.by_id(request.command), self.out.len());
             args.caller.deny_blocking = true;
-            args.caller.borrows &= request.is_share() || self.reply_bytes() < EXEC_LENT_BYTES_MAX;
+            args.caller.borrows &=
+                request.is_share() || self.reply_bytes() < EXEC_INSERTED_BYTES_MAX;
             match self.check_limits(core, command, &args) {
                 Some(error) => self.refuse(core, &error),
                 None => self.execute(core, command, request, args),

@@ -8,7 +8,7 @@ use crate::clients::connections::stop_reading;
 use crate::context::Context;
 use crate::core::Core;
 use crate::request::long_input::{keep_unfinished, resume_reading, update_long_streak};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 
 /// Unexecuted bytes of a connection above which it is not read any further: the kernel's buffers then hold the client back. An
 /// unfinished request is not counted: its limit is `client-query-buffer-limit`.
@@ -87,8 +87,13 @@ impl Clients {
     }
 
     /// Queues a connection again if its input has stopped for a reason that no event reports.
-    fn continue_later(&mut self, cx: &mut Context, connection: &mut Connection, flow: Flow) {
-        if flow == Flow::Yield {
+    fn continue_later(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        disposition: Disposition,
+    ) {
+        if disposition == Disposition::Yield {
             self.make_ready(cx, connection);
         } else if connection.needs_shard {
             cx.counters().key_waits.add(1);
@@ -101,13 +106,13 @@ impl Core {
     /// Handles received bytes: executes them in place, and copies only what is left.
     pub(crate) fn on_bytes(&mut self, connection: &mut Connection, bytes: &[u8]) {
         let away = lacks_shard(&self.cx, connection);
-        let waits = connection.state.is_waiting() || connection.held.is_any();
+        let waits = connection.state.is_waiting() || connection.awaited_gates.is_any();
         if waits || connection.pending_input() > 0 || away || self.clients.outbox.is_choked() {
             return self.clients.keep_bytes(&mut self.cx, connection, bytes);
         }
         connection.barrier = self.cx.links.barrier();
         let commands_before = connection.commands;
-        let (used, flow) = self.run_input(connection, bytes);
+        let (used, disposition) = self.run_input(connection, bytes);
         let may_be_long = connection.needs.max(used) >= LongStreak::REQUEST_BYTES_MIN;
         if may_be_long || connection.long_streak.has_begun() {
             let requests = connection.commands.saturating_sub(commands_before);
@@ -115,7 +120,8 @@ impl Core {
         }
         if used < bytes.len() && connection.state.is_open() {
             keep_unfinished(&mut self.cx, connection, &bytes[used..]);
-            self.clients.continue_later(&mut self.cx, connection, flow);
+            self.clients
+                .continue_later(&mut self.cx, connection, disposition);
             self.clients.limit_input(&mut self.cx, connection);
         } else if connection.client.multi.is_some() {
             self.clients.limit_input(&mut self.cx, connection);
@@ -132,7 +138,7 @@ impl Core {
         let input = std::mem::take(&mut connection.input);
         // Take both together: code that computes the pending input during this must not use an offset into a missing buffer.
         let at = std::mem::take(&mut connection.input_at);
-        let (used, flow) = self.run_input(connection, &input[at..]);
+        let (used, disposition) = self.run_input(connection, &input[at..]);
         if connection.state.is_closed() {
             return;
         }
@@ -143,7 +149,8 @@ impl Core {
             self.cx.free_texts(connection.consumed(used).into_iter());
         }
         keep_unfinished(&mut self.cx, connection, &[]);
-        self.clients.continue_later(&mut self.cx, connection, flow);
+        self.clients
+            .continue_later(&mut self.cx, connection, disposition);
         self.clients.limit_input(&mut self.cx, connection);
         resume_reading(&mut self.cx, connection);
     }
@@ -154,7 +161,7 @@ impl Core {
 fn lacks_shard(cx: &Context, connection: &Connection) -> bool {
     cx.shard.is_none()
         && match connection.client.primary {
-            true => !cx.gates.busy,
+            true => !cx.restrictions.busy,
             false => cx.shards == 1 && !cx.refuses_most(),
         }
 }

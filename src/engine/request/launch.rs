@@ -89,7 +89,7 @@ impl Core {
             () if fragment.needs_several => Some(ExclusiveCause::CrossShard),
             () if fragment.shards.len() < 2 => None,
             () if revisits => Some(ExclusiveCause::RepeatedSlot),
-            () if cx.gates.notes_reads => Some(ExclusiveCause::Disk),
+            () if cx.restrictions.notes_reads => Some(ExclusiveCause::Disk),
             () if plan::hops_cost_more(fragment.hops(), fragment.weight(), cpus) => {
                 Some(ExclusiveCause::Hops)
             }

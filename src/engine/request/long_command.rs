@@ -3,7 +3,7 @@
 //! The worker runs the handler's job (`shard/job.rs`) on shared values. There is one rule: a write to one of the command's keys waits for it.
 //!
 //! - A read takes effect when it begins. Its fragment continues, and the home core inserts the reply.
-//! - A write takes effect when it ends. Its fragment returns home, passes the gate again, and stores the worker's result.
+//! - A write takes effect when it ends. Its fragment returns home, passes the admission checks again, and stores the worker's result.
 //! - A removal takes effect before the worker performs it (`structures/deferred.rs`), so reads of its key wait as well.
 
 use std::cell::Cell;
@@ -40,10 +40,10 @@ use slotwise_shard::observe::Observatory;
 use slotwise_shard::{Freeing, Shards, stored_bytes};
 
 use crate::context::{Context, Held};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::request::suspend::Continuation;
 
-/// The most long reads of a fragment at a time. The client's output limit is checked between such groups.
+/// The most long reads of a fragment at a time. The client's output limit is checked after this many.
 pub(super) const READS_MAX: usize = 16;
 /// When a key is released, the writes that have waited get this much time before the next long read can lock it.
 const WRITERS_FIRST_MS: i64 = 2;
@@ -189,7 +189,7 @@ impl LongCommands {
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let flags = command.spec.flags;
         let written = match &connection.client.multi {
             Some(multi) if is_exec(command) => multi

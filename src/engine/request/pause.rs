@@ -3,7 +3,7 @@
 //!
 //! A core stops commands at once, but earlier ones may still be running on other cores. It reports the pause when these have
 //! run: then no paused command runs anywhere, and the offset of the replication stream is final. A suspended batch is not awaited,
-//! because it passes the gate again before it continues (`checks.rs`). A slot handoff drains the cores in the same way.
+//! because it passes the admission checks again before it continues (`checks.rs`). A slot handoff drains the cores in the same way.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ impl Clients {
         self.retry(cx, Awaited::Pause);
     }
 
-    /// Whether a connection has requests that can take effect without passing the gate again.
+    /// Whether a connection has requests that can take effect without passing the admission checks again.
     fn has_running_requests(&self, connection: &Connection) -> bool {
         match self.suspended.begun.get(&connection.place.index) {
             Some(Continuation::Batch) => connection.client.primary,

@@ -5,7 +5,7 @@
 //! | parse | `Reading::parse` | up to 32 requests, and where parsing stopped |
 //! | preload | `Core::preload`, only with cold values | their values are in memory |
 //! | plan | `Core::plan` | a [`Plan`] for the first of them |
-//! | run | `Core::dispatch`, for each request | a [`Flow`]; the request has run on the home shard, or has joined the batch |
+//! | run | `Core::dispatch`, for each request | a [`Disposition`]; the request has run on the home shard, or has joined the batch |
 //! | | `Core::launch_batch` | the batch joins a group, which takes the forward, split or exclusive path |
 //! | commit | `Core::log_changes`, `Core::finish_batch` | its writes are in the logs of all its shards |
 //! | reply | `Core::send_replies` | one send for each connection |
@@ -36,7 +36,7 @@ const REWIND_MAX: u32 = 128;
 
 /// What follows a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub(crate) enum Disposition {
     /// The next request can run.
     Next,
     /// The request was refused, so the plan for the next ones may no longer hold.
@@ -44,7 +44,7 @@ pub(crate) enum Flow {
     /// The request has begun, and the next one must wait for it.
     Stop,
     /// The request did not run. The end of what it waits for resumes the connection.
-    Hold,
+    Wait,
     /// The request did not run, and is tried again after the other connections.
     Yield,
 }
@@ -94,7 +94,11 @@ impl Cursor {
 
 impl Core {
     /// Runs the requests in `bytes` until none is left or one has to wait. Returns the number of bytes used, and why it stopped.
-    pub(super) fn run_input(&mut self, connection: &mut Connection, bytes: &[u8]) -> (usize, Flow) {
+    pub(super) fn run_input(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+    ) -> (usize, Disposition) {
         let mut cursor = Cursor {
             bytes: 0,
             requests: 0,
@@ -109,12 +113,12 @@ impl Core {
         self.cx.round.depend_on_commit(connection.unlogged.commit);
         connection
             .output
-            .lend(self.clients.connections.spare_buffers());
+            .take_spare_buffer(self.clients.connections.spare_buffers());
         let (outer, begun) = (self.cx.dependency.take(), self.cx.clock.last());
         let mut requests = std::mem::take(&mut self.reading.requests);
-        let mut flow = Flow::Next;
-        while flow == Flow::Next {
-            flow = self.parse_and_run(connection, bytes, &mut requests, &mut cursor);
+        let mut disposition = Disposition::Next;
+        while disposition == Disposition::Next {
+            disposition = self.parse_and_run(connection, bytes, &mut requests, &mut cursor);
         }
         self.reading.requests = requests;
         connection.timing.execution += self.cx.clock.last().saturating_sub(begun);
@@ -138,8 +142,8 @@ impl Core {
         self.launch_batch(connection);
         connection
             .output
-            .release(self.clients.connections.spare_buffers());
-        (cursor.bytes, flow)
+            .return_spare_buffer(self.clients.connections.spare_buffers());
+        (cursor.bytes, disposition)
     }
 
     /// Parses the next requests and runs them.
@@ -150,45 +154,45 @@ impl Core {
         bytes: &[u8],
         requests: &mut Requests,
         cursor: &mut Cursor,
-    ) -> Flow {
+    ) -> Disposition {
         let Requests { spans, items, .. } = requests;
         spans.clear();
         items.clear();
         let (cx, long) = (&self.cx, cursor.long_arguments());
         let mut stop = Reading::parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
         if connection.client.primary
-            && let Some(flow) =
+            && let Some(disposition) =
                 self.batch_stream(connection, bytes, (spans, items, &mut stop), cursor)
         {
-            return flow;
+            return disposition;
         }
-        let mut grouped = 0;
+        let mut combined = 0;
         if items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none() {
             let most = cursor.budget as usize;
-            grouped = self.begin_grouped(connection, bytes, (spans, items, &mut stop), most);
-            cursor.advance(&items[..grouped]);
+            combined = self.begin_combined(connection, bytes, (spans, items, &mut stop), most);
+            cursor.advance(&items[..combined]);
         }
-        let flow = match grouped {
+        let disposition = match combined {
             0 => self.run_requests(connection, bytes, requests, cursor),
-            _ => Flow::Stop,
+            _ => Disposition::Stop,
         };
-        if flow != Flow::Next {
+        if disposition != Disposition::Next {
             rewind_parser(connection, requests, cursor, &stop);
-            return flow;
+            return disposition;
         }
         match stop {
             Stop::More(at) => {
                 cursor.bytes = at;
-                Flow::Next
+                Disposition::Next
             }
             Stop::Used(at, missing) => {
                 (cursor.bytes, connection.needs) = (at, bytes.len() - at + missing);
-                Flow::Hold
+                Disposition::Wait
             }
             // The replies of the batch come first. Then the same bytes are parsed again.
             Stop::Failed(_) | Stop::Quoted(_) if connection.batch.is_some() => {
                 connection.parser.restart();
-                Flow::Hold
+                Disposition::Wait
             }
             Stop::Failed(text) => self
                 .clients
@@ -204,28 +208,28 @@ impl Core {
         bytes: &[u8],
         requests: &mut Requests,
         cursor: &mut Cursor,
-    ) -> Flow {
+    ) -> Disposition {
         if self.tiering.is_on {
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
-            if let Some(flow) = self.preloads.preload(
+            if let Some(disposition) = self.preloads.preload(
                 &mut self.cx,
                 &mut self.clients,
                 connection,
                 &all.with_apart(cursor.long_arguments()),
                 &requests.items,
             ) {
-                return flow;
+                return disposition;
             }
         }
-        let (first, mut begun, mut flow) = (cursor.requests, 0, Flow::Next);
-        while flow == Flow::Next && begun < requests.items.len() {
+        let (first, mut begun, mut disposition) = (cursor.requests, 0, Disposition::Next);
+        while disposition == Disposition::Next && begun < requests.items.len() {
             let items = &requests.items[begun..];
             if connection.client.subscribed
                 && self
                     .clients
                     .awaits_messages(&mut self.cx, connection, items)
             {
-                return Flow::Hold;
+                return Disposition::Wait;
             }
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let all = all.with_apart(cursor.long.as_ref().map_or(&[], |long| long.arguments()));
@@ -248,7 +252,7 @@ impl Core {
                 }
                 Ok(plan)
             });
-            flow = match plan {
+            disposition = match plan {
                 Ok(plan @ Plan::Admitted(_))
                     if cursor.long.is_none()
                         && connection.pacing.grant.is_none()
@@ -258,7 +262,7 @@ impl Core {
                     self.exchange
                         .add_admitted(&self.cx, connection, &plan, &all, items);
                     cursor.advance(items);
-                    Flow::Next
+                    Disposition::Next
                 }
                 Ok(plan) => {
                     if begun == 0 && items.len() > 1 && plan.order() == Order::Alone {
@@ -266,7 +270,7 @@ impl Core {
                     }
                     self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
                 }
-                Err(flow) => flow,
+                Err(disposition) => disposition,
             };
             begun = cursor.requests - first;
         }
@@ -277,7 +281,7 @@ impl Core {
             let key_of = |at: usize| items[at].key(bytes, spans).filter(|_| is_client);
             self.popular.note_keys(begun, key_of);
         }
-        flow
+        disposition
     }
 
     /// Runs the requests of a plan, which begin at index `first`.
@@ -288,14 +292,14 @@ impl Core {
         plan: &Plan,
         (bytes, requests, first): (&[u8], &Requests, usize),
         cursor: &mut Cursor,
-    ) -> Flow {
+    ) -> Disposition {
         let is_alone = plan.order() == Order::Alone;
         let (items, mut searched) = (&requests.items, 0);
         let is_throttled = items.len() > 1 && self.throttles_writes();
         cursor.caller = connection.client.caller();
         for (index, item) in items[first..][..plan.count()].iter().enumerate() {
             if cursor.budget == 0 {
-                return Flow::Yield;
+                return Disposition::Yield;
             }
             // Requests in a batch get their time when they run. A stopped clock would cost a lock for each of them here.
             if index == 0 || is_alone {
@@ -306,19 +310,20 @@ impl Core {
             let all = all.with_apart(cursor.long_arguments());
             if (is_throttled || self.cx.has_backpressure())
                 && let Some(range) = range_at(items, first + index, &mut searched)
-                && let Some(flow) = self
+                && let Some(disposition) = self
                     .await_throttles(connection, &all, &range[1..])
                     .or_else(|| hold(&mut self.cx, connection, &all, range))
             {
                 connection.needs_shard = self.cx.shard.is_none();
-                return flow;
+                return disposition;
             }
             let args = &mut item.hashed_args(&all);
             let pushed_bytes = self.cx.allowance.pushed_bytes;
-            let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
-            if matches!(flow, Flow::Hold | Flow::Yield) {
+            let disposition =
+                self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
+            if matches!(disposition, Disposition::Wait | Disposition::Yield) {
                 connection.needs_shard = self.cx.shard.is_none();
-                return flow;
+                return disposition;
             }
             cursor.advance(std::slice::from_ref(item));
             connection.pacing.pushed_bytes += self.cx.allowance.pushed_bytes - pushed_bytes;
@@ -345,24 +350,24 @@ impl Core {
                     }
                 }
                 None => {
-                    yields =
-                        flow == Flow::Next && !self.clients.may_continue(&mut self.cx, connection)
+                    yields = disposition == Disposition::Next
+                        && !self.clients.may_continue(&mut self.cx, connection)
                 }
             }
             if connection.output.blocks() > 0 {
                 self.clients.limit_replies(&mut self.cx, connection);
             }
-            match flow {
-                _ if !connection.state.is_open() => return Flow::Stop,
-                _ if yields => return Flow::Yield,
-                Flow::Stop => return flow,
-                Flow::Refused if !is_alone => break, // the plan has assumed that a MULTI or EXEC succeeds
+            match disposition {
+                _ if !connection.state.is_open() => return Disposition::Stop,
+                _ if yields => return Disposition::Yield,
+                Disposition::Stop => return disposition,
+                Disposition::Refused if !is_alone => break, // the plan has assumed that a MULTI or EXEC succeeds
                 _ => {}
             }
         }
         match plan.order() == Order::Last && connection.batch.is_some() {
-            true => Flow::Stop,
-            false => Flow::Next,
+            true => Disposition::Stop,
+            false => Disposition::Next,
         }
     }
 
@@ -373,7 +378,7 @@ impl Core {
         connection: &mut Connection,
         (bytes, at): (&[u8], usize),
         cursor: &mut Cursor,
-    ) -> Flow {
+    ) -> Disposition {
         let (request, length) = match parser::unquoted(&bytes[at..]) {
             Ok(unquoted) => unquoted,
             Err(text) => {
@@ -485,11 +490,11 @@ impl Clients {
         bytes: &[u8],
         cursor: &mut Cursor,
         text: &[u8],
-    ) -> Flow {
+    ) -> Disposition {
         self.write_error(cx, connection, &ErrorReply::protocol(text));
         connection.state.close_after_replies();
         cursor.bytes = bytes.len();
-        Flow::Stop
+        Disposition::Stop
     }
 }
 

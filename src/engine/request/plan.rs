@@ -1,6 +1,6 @@
 //! The plan stage: decides how the next requests of a connection run, or that they have to wait.
 //!
-//! `window.rs` describes the requests, and the pure planner (`transaction/plan.rs`) groups them.
+//! `window.rs` describes the requests, and the pure planner (`transaction/plan.rs`) chooses their path.
 
 use std::cell::OnceCell;
 
@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::request::admit::admits_all;
 use crate::request::parse::{Item, distinct};
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::request::window::{Window, need_of, observed_flags};
 
 /// Copying a request of this length into a fragment costs more than borrowing a parked shard for it alone.
@@ -132,7 +132,7 @@ impl Core {
         (all, items): (&Args<'_>, &[Item]),
         needs: &mut Vec<OnceCell<Need>>,
         is_first: bool,
-    ) -> Result<Plan, Flow> {
+    ) -> Result<Plan, Disposition> {
         let cx = &self.cx;
         if cx.shards == 1 {
             let may_publish = |it: &Item| it.command.is_some_and(|it| !it.has_one_key());
@@ -176,7 +176,7 @@ impl Core {
         connection: &mut Connection,
         (all, items): (&Args<'_>, &[Item]),
         conditions: Conditions,
-    ) -> Option<Result<Plan, Flow>> {
+    ) -> Option<Result<Plan, Disposition>> {
         let (cx, client, open) = (&self.cx, &connection.client, conditions.open);
         let observed = conditions.observed?;
         let (mut flags, mut are_regular, mut publishes) = (Flags::NONE, true, false);
@@ -206,9 +206,9 @@ impl Core {
         }
         if publishes
             && !client.primary
-            && let Err(flow) = self.await_subscribers(connection, items)
+            && let Err(disposition) = self.await_subscribers(connection, items)
         {
-            return Some(Err(flow));
+            return Some(Err(disposition));
         }
         let (cx, client, home) = (&self.cx, &connection.client, conditions.home);
         let is_local = |item: &Item| {
@@ -247,11 +247,11 @@ impl Core {
         (all, items): (&Args<'_>, &[Item]),
         needs: &mut Vec<OnceCell<Need>>,
         conditions: Conditions,
-    ) -> Result<Plan, Flow> {
+    ) -> Result<Plan, Disposition> {
         let (cx, Conditions { open, home, .. }) = (&self.cx, conditions);
         if cx.refuses_most() && !connection.client.primary {
             let alone = Plan::inline(items.len());
-            return open.map_or(Ok(alone), |_| Err(Flow::Hold));
+            return open.map_or(Ok(alone), |_| Err(Disposition::Wait));
         }
         needs.clear();
         needs.resize_with(items.len(), OnceCell::new);
@@ -268,7 +268,7 @@ impl Core {
             || connection.client.subscribed && !self.clients.outbox.is_current(cx)
             || window.has_unconfined_exec();
         let (count, order) = plan::plan(&window.orders, open, home.filter(|_| !needs_batch), need)
-            .ok_or(Flow::Hold)?;
+            .ok_or(Disposition::Wait)?;
         // The home shard's log keeps the order of its own writes.
         let stays_in_one_log = || {
             let mut owners = (0..count).flat_map(|index| &need(index).owners);
@@ -277,13 +277,13 @@ impl Core {
                 && connection.unlogged.exclusive_round != cx.round.number()
         };
         if self.aof.awaits_disk(cx, connection) && !stays_in_one_log() {
-            return Err(open.map_or(Flow::Yield, |_| Flow::Hold));
+            return Err(open.map_or(Disposition::Yield, |_| Disposition::Wait));
         }
         if let (Order::Alone, None, Some(command)) = (order, home, window.running(0))
             && needs_home_shard(cx, command, &items[0].args(all))
         {
             connection.needs_shard = true;
-            return Err(Flow::Hold);
+            return Err(Disposition::Wait);
         }
         let scripts = window.scripts.get();
         let plan = match order {
@@ -314,7 +314,7 @@ impl Core {
         &mut self,
         connection: &mut Connection,
         items: &[Item],
-    ) -> Result<(), Flow> {
+    ) -> Result<(), Disposition> {
         if items
             .last()
             .is_some_and(|it| it.end as usize > connection.drained_input)

@@ -29,7 +29,7 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::request::backpressure::hold_unsized;
 use crate::request::parse::Item;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 
 /// The most bytes that a core reads at a time, where each read counts as at least the second size.
 const IN_FLIGHT_BYTES: usize = 2 << 20;
@@ -79,7 +79,7 @@ impl Preloads {
         connection: &mut Connection,
         all: &Args<'_>,
         items: &[Item],
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let client = &connection.client;
         if cx.refuses_most() || !client.authenticated {
             return None;
@@ -107,8 +107,8 @@ impl Preloads {
             // Each value is needed as a copy, and again in a reply.
             let bytes = (2 * keys * (on_disk(Stat::ValueBytes) / on_disk(Stat::Values).max(1)))
                 .min(cx.allowance.limit / 2);
-            if let Some(flow) = hold_unsized(cx, connection, bytes) {
-                return Some(flow);
+            if let Some(disposition) = hold_unsized(cx, connection, bytes) {
+                return Some(disposition);
             }
             if bytes >= cx.allowance.large && !connection.client.primary {
                 connection.pacing.grant = Some(Reserved::new(bytes));
@@ -125,7 +125,7 @@ impl Preloads {
                 }
             }
         }
-        Some(Flow::Hold)
+        Some(Disposition::Wait)
     }
 
     /// Looks up the next wanted keys, and begins their reads.

@@ -312,7 +312,7 @@ impl Core {
     ) {
         connection
             .output
-            .lend(self.clients.connections.spare_buffers());
+            .take_spare_buffer(self.clients.connections.spare_buffers());
         let (out, bytes) = (connection.output.buffer(), query.reply_bytes());
         let at = out.len();
         match finish(&self.cx, query, &mut memory) {
@@ -320,7 +320,7 @@ impl Core {
             Ok(mut reply)
                 if bytes > COPIED_BYTES_MAX && connection.client.reply_mode == ReplyMode::On =>
             {
-                out.extend(reply.pop()); // a lent text must be followed by something
+                out.extend(reply.pop()); // an inserted text must be followed by something
                 connection.output.insert(&mut vec![Lent::owned(at, reply)]);
             }
             Ok(reply) => out.extend_from_slice(&reply),

@@ -1,4 +1,4 @@
-//! Answers requests that do not run: unknown commands, closed gates, an EXEC that ends without running its commands.
+//! Answers requests that do not run: unknown commands, failed admission checks, an EXEC that ends without running its commands.
 
 use crate::net::Connection;
 use slotwise_dispatch::permit::Refusal;
@@ -13,14 +13,14 @@ use crate::clients::Clients;
 use crate::clients::permissions::note_refusal;
 use crate::context::Context;
 use crate::replication::member::dismiss_writer;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::transaction::multi::forget_watches;
 
 /// Limits the log lines that clients can cause without a password.
 static CROSS_PROTOCOL: Seldom = Seldom::new();
 
 impl Clients {
-    /// Answers a request that a gate has refused.
+    /// Answers a request that an admission check has refused.
     #[cold]
     pub fn reject(
         &mut self,
@@ -29,7 +29,7 @@ impl Clients {
         command: &'static Registered,
         args: &Args<'_>,
         refusal: Refusal,
-    ) -> Flow {
+    ) -> Disposition {
         if let Refusal::Denied(_) = refusal {
             let context = match connection.client.multi {
                 Some(_) => acl::Context::Multi,
@@ -52,11 +52,11 @@ impl Clients {
         cx: &mut Context,
         connection: &mut Connection,
         error: &ErrorReply,
-    ) -> Flow {
+    ) -> Disposition {
         connection.client.multi = None;
         forget_watches(cx, connection);
         self.write_error(cx, connection, error);
-        Flow::Refused
+        Disposition::Refused
     }
 
     /// Refuses a known command and counts it as rejected.
@@ -67,7 +67,7 @@ impl Clients {
         connection: &mut Connection,
         command: &Registered,
         error: &ErrorReply,
-    ) -> Flow {
+    ) -> Disposition {
         cx.counters_of(command).rejected.add(1);
         match is_exec(command) {
             true => self.abort_exec(cx, connection, &ErrorReply::exec_abort(error)),
@@ -82,12 +82,12 @@ impl Clients {
         cx: &Context,
         connection: &mut Connection,
         error: &ErrorReply,
-    ) -> Flow {
+    ) -> Disposition {
         if let Some(multi) = &mut connection.client.multi {
             multi.refused = true;
         }
         self.write_error(cx, connection, error);
-        Flow::Refused
+        Disposition::Refused
     }
 
     /// Refuses a request whose command does not exist or does not take that many arguments.
@@ -99,7 +99,7 @@ impl Clients {
         named: Option<&'static Registered>,
         args: &Args<'_>,
         error: &ErrorReply,
-    ) -> Flow {
+    ) -> Disposition {
         if named.is_some_and(is_exec) {
             connection.client.take_turn();
             connection.client.last_command = named;
@@ -115,7 +115,7 @@ impl Clients {
                 );
             }
             self.shut_down(cx, connection);
-            return Flow::Stop;
+            return Disposition::Stop;
         }
         // It still counts as the next command for CLIENT REPLY SKIP, CLIENT CACHING and ASKING.
         let client = &mut connection.client;

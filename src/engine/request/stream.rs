@@ -14,7 +14,7 @@ use slotwise_shard::transaction::plan::Order;
 
 use crate::core::{COMMANDS_MAX, Core};
 use crate::request::parse::{Item, LOOKAHEAD, Stop, resolve_command};
-use crate::request::pipeline::{Cursor, Flow};
+use crate::request::pipeline::{Cursor, Disposition};
 use crate::request::plan::{Conditions, Plan};
 use crate::request::window::{Window, observed_flags};
 
@@ -37,7 +37,7 @@ impl Core {
         bytes: &[u8],
         (spans, items, stop): (&[Span], &mut Vec<Item>, &mut Stop),
         cursor: &mut Cursor,
-    ) -> Option<Flow> {
+    ) -> Option<Disposition> {
         let all = Args::new(bytes, spans, connection.client.caller());
         let (first, last) = (*items.first()?, *items.last()?);
         let is_transaction = first.command.is_some_and(|it| it.is(Behavior::Multi))
@@ -46,7 +46,7 @@ impl Core {
         if is_transaction && matches!(stop, Stop::Used(..)) && connection.batch.is_some() {
             // Its rest is likely to arrive while the batch runs.
             connection.parser.restart();
-            return Some(Flow::Hold);
+            return Some(Disposition::Wait);
         }
         if (cursor.budget as usize) < LOOKAHEAD
             && cursor.weight < 2 * early_requests(self)
@@ -70,9 +70,9 @@ impl Core {
             connection.client.last_command = last.command;
             cursor.advance(items);
             return Some(if cursor.weight < 2 * early_requests(self) {
-                Flow::Next
+                Disposition::Next
             } else {
-                Flow::Yield
+                Disposition::Yield
             });
         }
         if items.len() > LOOKAHEAD {
@@ -111,7 +111,7 @@ fn may_skip_queue(core: &Core, connection: &Connection) -> bool {
             .batch
             .as_ref()
             .is_none_or(|it| it.order == Order::Split)
-        && !(cx.has_gates()
+        && !(cx.has_restrictions()
             || cx.links.locks.has_any()
             || core.tiering.is_on
             || core.aof.awaits_disk(cx, connection))

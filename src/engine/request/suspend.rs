@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::persistence::reload::Reloading;
 use crate::questions::Asked;
-use crate::request::pipeline::Flow;
+use crate::request::pipeline::Disposition;
 use crate::transaction::multi::Exec;
 use crate::transaction::pending::ShardsTask;
 
@@ -71,7 +71,12 @@ impl Suspended {
     }
 
     /// Suspends a request that has not begun. If the connection has a batch, the request is tried again after that instead.
-    pub fn defer(&mut self, cx: &Context, connection: &mut Connection, reason: Awaited) -> Flow {
+    pub fn defer(
+        &mut self,
+        cx: &Context,
+        connection: &mut Connection,
+        reason: Awaited,
+    ) -> Disposition {
         if connection.batch.is_none() {
             connection.state.wait_for(reason);
             cx.counters().blocked.add((reason == Awaited::Pause).into());
@@ -80,10 +85,10 @@ impl Suspended {
                 None => self.deferred.push((reason, vec![connection.place])),
             }
         }
-        Flow::Hold
+        Disposition::Wait
     }
 
-    /// Suspends a returned batch that has not passed the gate, until requests that await a pause are retried.
+    /// Suspends a returned batch that has not passed the admission checks, until requests that await a pause are retried.
     pub fn pause_batch(&mut self, cx: &Context, place: Place) {
         cx.counters().blocked.add(1);
         self.begun.insert(place.index, Continuation::Batch);

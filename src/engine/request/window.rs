@@ -337,7 +337,7 @@ impl<'a> Window<'a> {
         }
         // With a slow disk, a split write would make all replies of its shards wait for its commit.
         if matches!(command.spec.run, Run::Every { .. })
-            || cx.gates.notes_reads && flags.any(Flags::CHANGES)
+            || cx.restrictions.notes_reads && flags.any(Flags::CHANGES)
         {
             return true;
         }
@@ -497,7 +497,7 @@ impl<'a> Window<'a> {
 pub fn prefers_home(cx: &Context, client: &Client, command: &Registered) -> bool {
     let flags = command.spec.flags;
     !flags.has(Flags::BLOCKING)
-        && (cx.gates.notes_reads || client.tracking.is_some() && flags.has(Flags::WRITE))
+        && (cx.restrictions.notes_reads || client.tracking.is_some() && flags.has(Flags::WRITE))
 }
 
 /// Whether a client command in a batch runs in a fragment. Monitors see PING and ECHO in their place only then.
@@ -520,7 +520,7 @@ fn may_run_in_parallel(known: Known) -> bool {
 #[inline]
 pub(super) fn observed_flags(core: &Core) -> Option<Flags> {
     let (cx, waiters) = (&core.cx, &core.cx.links.waiters);
-    if cx.has_monitors() || cx.gates.notes_reads || waiters.moving.load(Relaxed) > 0 {
+    if cx.has_monitors() || cx.restrictions.notes_reads || waiters.moving.load(Relaxed) > 0 {
         None
     } else if waiters.selecting.load(Relaxed) > 0 {
         Some(Flags::WAKES.and(Flags::MAY_REPLICATE))

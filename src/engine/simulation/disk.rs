@@ -33,7 +33,7 @@ use slotwise_store::persistence::rdb::{Content, Event, Limits, Reader};
 
 use super::Verdict;
 use super::history::Command;
-use super::workload::{GROUP, LISTS, OTHER_DB, STRINGS, TOKEN};
+use super::workload::{KEY_SET, LISTS, OTHER_DB, STRINGS, TOKEN};
 
 /// The simulated file with this index.
 struct LogFile(Arc<World>, usize, PathBuf);
@@ -307,7 +307,7 @@ fn base_commands(bytes: &[u8], config: &Config) -> Verdict<Vec<Command>> {
             commands.push(vec![name.into(), loaded.key.clone(), value.into()])
         };
         match &loaded.content {
-            Content::Bytes(value) if is_in(&GROUP) => add("MSET", value),
+            Content::Bytes(value) if is_in(&KEY_SET) => add("MSET", value),
             Content::Bytes(value) if is_in(&STRINGS) || is_in(&OTHER_DB) => {
                 value.chunks(TOKEN).for_each(|it| add("APPEND", it))
             }

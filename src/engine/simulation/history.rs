@@ -13,7 +13,7 @@ use slotwise_shard::job::IS_FORCED;
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
-use super::workload::{GROUP, LEASE_MS, Meaning, OTHER_DB, QUEUES, TOKEN};
+use super::workload::{KEY_SET, LEASE_MS, Meaning, OTHER_DB, QUEUES, TOKEN};
 use super::{messages, pushes};
 
 /// The arguments of a request.
@@ -98,7 +98,7 @@ impl<'a> Node<'a> {
             (Meaning::Uniform { except }, Some(Value::Array(items))) if items.len() > 1 => {
                 let differs = |(index, item)| Some(index) != *except && item != &items[0];
                 if items.iter().enumerate().any(differs) {
-                    return Err(format!("the keys of a group differ: {items:?}"));
+                    return Err(format!("the keys of a key set differ: {items:?}"));
                 }
             }
             (Meaning::AllOrNone(all), Some(Value::Integer(count))) if [0, *all].contains(count) => {
@@ -245,24 +245,24 @@ fn tokens(command: &Command) -> Option<&[u8]> {
     matches!(&command[0][..], b"APPEND" | b"RPUSH").then(|| &command[2][..])
 }
 
-/// Applies a command to the values of the group.
-fn apply_to_group<'a>(group: &mut BTreeMap<&'a [u8], &'a [u8]>, command: &'a Command) {
+/// Applies a command to the values of the key set.
+fn apply_to_key_set<'a>(key_set: &mut BTreeMap<&'a [u8], &'a [u8]>, command: &'a Command) {
     match &command[0][..] {
-        b"MSET" => group.extend(
+        b"MSET" => key_set.extend(
             command[1..]
                 .chunks(2)
                 .map(|pair| (&pair[0][..], &pair[1][..])),
         ),
         b"DEL" => command[1..]
             .iter()
-            .for_each(|key| _ = group.remove(&key[..])),
+            .for_each(|key| _ = key_set.remove(&key[..])),
         _ => {}
     }
 }
 
-fn is_whole(group: &BTreeMap<&[u8], &[u8]>) -> bool {
-    let value = |key: &str| group.get(key.as_bytes());
-    GROUP.iter().all(|key| value(key) == value(GROUP[0]))
+fn is_whole(key_set: &BTreeMap<&[u8], &[u8]>) -> bool {
+    let value = |key: &str| key_set.get(key.as_bytes());
+    KEY_SET.iter().all(|key| value(key) == value(KEY_SET[0]))
 }
 
 impl History {
@@ -491,7 +491,7 @@ impl History {
         if self.stream.is_empty() {
             return Ok(());
         }
-        let (mut units, mut group) = (BTreeMap::new(), BTreeMap::new());
+        let (mut units, mut key_set) = (BTreeMap::new(), BTreeMap::new());
         let (mut unit, mut is_in_multi, mut is_in_other_db) = (1, false, false);
         for command in &self.stream {
             if command[0] == b"SELECT" {
@@ -504,8 +504,8 @@ impl History {
             }
             is_in_multi = command[0] == b"MULTI" || is_in_multi && command[0] != b"EXEC";
             units.extend(tokens(command).map(|token| (token, unit)));
-            apply_to_group(&mut group, command);
-            if !is_in_multi && !is_whole(&group) {
+            apply_to_key_set(&mut key_set, command);
+            if !is_in_multi && !is_whole(&key_set) {
                 return Err("an MSET or DEL is torn".to_owned());
             }
             unit += usize::from(!is_in_multi);
@@ -527,11 +527,11 @@ pub(super) fn is_durable(reason: &str) -> bool {
 
 /// Checks the commands that were recovered from a crash at `time`.
 fn check_crash(graph: &Graph<'_>, order: &[usize], time: u64, commands: &[Command]) -> Verdict {
-    let mut group = BTreeMap::new();
+    let mut key_set = BTreeMap::new();
     commands
         .iter()
-        .for_each(|command| apply_to_group(&mut group, command));
-    if !is_whole(&group) {
+        .for_each(|command| apply_to_key_set(&mut key_set, command));
+    if !is_whole(&key_set) {
         return Err("an MSET or DEL is torn".to_owned());
     }
     let mut kept = BTreeSet::new();

@@ -17,7 +17,7 @@ pub(super) const STRINGS: [&str; 8] = ["s0", "s1", "s2", "s3", "s4", "s5", "s{s0
 pub(super) const OTHER_DB: [&str; 2] = ["s6", "s7"];
 pub(super) const LISTS: [&str; 3] = ["l0", "l1", "l4"];
 /// These keys are always set or deleted together.
-pub(super) const GROUP: [&str; 5] = ["g0", "g1", "g2", "g3", "g4"];
+pub(super) const KEY_SET: [&str; 5] = ["g0", "g1", "g2", "g3", "g4"];
 /// These keys always get the same value and the same short TTL.
 const VOLATILE: [&str; 5] = ["t0", "t1", "t2", "t3", "t4"];
 /// Lists from which clients pop.
@@ -230,7 +230,7 @@ impl Workload {
             Self::keyless_between_plain,
             |it, random| vec![it.push(random)],
             |it, random| vec![it.read_many(random)],
-            |it, random| vec![it.group(random)],
+            |it, random| vec![it.key_set(random)],
             |it, random| vec![it.exec(random)],
             Self::watch,
             |it, random| vec![it.confined_script(random)],
@@ -265,13 +265,13 @@ impl Workload {
         if config.maxmemory > 0 {
             generators.push(|it, random| vec![it.large(random)]);
         }
-        // BUSY would refuse SELECT and CLIENT REPLY, and eviction would take single keys of a group.
+        // BUSY would refuse SELECT and CLIENT REPLY, and eviction would take single keys of a key set.
         let conditional: [(bool, Generator); 3] = [
             (config.busy_reply_threshold_ms >= 100, Self::other_database),
             (config.busy_reply_threshold_ms >= 100, |it, random| {
                 vec![it.without_reply(random)]
             }),
-            (config.maxmemory == 0, Self::volatile_group),
+            (config.maxmemory == 0, Self::volatile_key_set),
         ];
         for (is_possible, generator) in conditional {
             generators.extend((is_possible && one_in(random, sparseness)).then_some(generator));
@@ -307,7 +307,7 @@ impl Workload {
             |it, random| vec![it.contended(random), it.message(random)],
             Self::announced_job,
             |it, random| vec![it.read_many(random)],
-            |it, random| vec![it.group(random)],
+            |it, random| vec![it.key_set(random)],
             |it, random| vec![it.exec(random)],
         ];
         let sparseness = pick(random, &[3, 10]);
@@ -432,13 +432,13 @@ impl Workload {
         Op::new(request.collect(), Meaning::ReadAll(keys))
     }
 
-    fn group(&mut self, random: &mut Random) -> Op {
+    fn key_set(&mut self, random: &mut Random) -> Op {
         let value = self
             .token()
             .repeat(if one_in(random, 20) { 6000 } else { 1 });
         let name = pick(random, &["MSET", "MSET", "MGET", "MGET", "DEL"]);
         let mut request = words([&name]);
-        for key in GROUP {
+        for key in KEY_SET {
             request.push(key.into());
             request.extend((name == "MSET").then(|| value.clone()));
         }
@@ -456,7 +456,7 @@ impl Workload {
         let mut op = |random: &mut Random| match random.below(14) {
             0 | 1 => self.push(random),
             2 => self.read_many(random),
-            3 => self.group(random),
+            3 => self.key_set(random),
             4 => self.confined_script(random),
             5 => self.open_script(random),
             6 => self.computed_script(random),
@@ -545,7 +545,7 @@ impl Workload {
             self.private_key(),
         );
         if one_in(random, 3) {
-            return sort_by_keys(&from, pick(random, &[GROUP, VOLATILE]));
+            return sort_by_keys(&from, pick(random, &[KEY_SET, VOLATILE]));
         }
         let read = format!("GETDEL {to}");
         match one_in(random, 3) {
@@ -600,7 +600,7 @@ impl Workload {
     }
 
     /// Sets equal TTLs in one transaction, and then reads the keys while they expire.
-    fn volatile_group(&mut self, random: &mut Random) -> Vec<Op> {
+    fn volatile_key_set(&mut self, random: &mut Random) -> Vec<Op> {
         let (value, ttl_ms, keys) = (self.private_key(), 1 + random.below(3), VOLATILE.join(" "));
         // The script takes 2 ms in the middle of the transaction.
         let exec = |command: &dyn Fn(&str) -> String, is_slow: bool| {

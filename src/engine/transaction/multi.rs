@@ -26,7 +26,7 @@ use crate::clients::Clients;
 use crate::clients::monitor::{monitor_lines, send_to_monitors};
 use crate::clients::permissions::check_again;
 use crate::cluster::exec::needs_key_count;
-use crate::cluster::migrate_wait::{CommitWait, MigrateGate};
+use crate::cluster::migrate_wait::{CommitWait, MigrateCheck};
 use crate::cluster::slots::redirection_on_held;
 use crate::context::{Context, Held, begin_unit_on, shard_for};
 use crate::core::Core;
@@ -48,9 +48,9 @@ pub(crate) struct Exec {
     pub held: Held,
     pub out: Vec<u8>,
     /// The large replies and long strings, which belong into `out`.
-    lent: Vec<Lent>,
+    inserted: Vec<Lent>,
     /// Their length. All of it counts toward the limits, because the EXEC may overwrite each string that it has read.
-    lent_bytes: usize,
+    inserted_bytes: usize,
     /// The memory of those that no key holds.
     owned_bytes: usize,
     /// The replies exceed a limit, so they are dropped and the client is closed.
@@ -62,7 +62,7 @@ pub(crate) struct Exec {
     /// Its shards need the new slot map before they are released.
     pub changes_slots: bool,
     /// In lossless mode: when its MIGRATE commands may send keys.
-    pub migrate_gate: Option<MigrateGate>,
+    pub migrate_check: Option<MigrateCheck>,
     /// Set while it waits for the commit of those keys, before it has started.
     pub commit_wait: Option<CommitWait>,
     /// Barriers of its commands, awaited last to first once its shards are released ([`ControlAsk::barrier`]).
@@ -89,21 +89,22 @@ impl Exec {
             ReplyMode::Off => self.muted = true,
             ReplyMode::Skip | ReplyMode::SkipNext => {}
         }
-        let earlier = self.lent.len();
+        let earlier = self.inserted.len();
         for shard in &mut self.held {
-            self.lent.extend(std::mem::take(&mut shard.shared_strings));
+            self.inserted
+                .extend(std::mem::take(&mut shard.shared_strings));
         }
         if self.muted || self.is_over_budget {
             self.out.truncate(start);
-            self.lent.truncate(earlier);
-        } else if self.lent.len() == earlier {
-            let detached = Lent::detach(&mut self.out, start, start + self.lent_bytes);
-            self.lent.extend(detached);
+            self.inserted.truncate(earlier);
+        } else if self.inserted.len() == earlier {
+            let detached = Lent::detach(&mut self.out, start, start + self.inserted_bytes);
+            self.inserted.extend(detached);
         }
-        for lent in &mut self.lent[earlier..] {
-            lent.adopt();
-            self.lent_bytes += lent.text.len();
-            self.owned_bytes += lent.owned_bytes();
+        for inserted in &mut self.inserted[earlier..] {
+            inserted.adopt();
+            self.inserted_bytes += inserted.text.len();
+            self.owned_bytes += inserted.owned_bytes();
         }
         self.reply_memory
             .set(allocated(&self.out) + self.owned_bytes);
@@ -117,7 +118,7 @@ impl Clients {
         // Replies that CLIENT REPLY suppresses have been removed.
         match exec.is_over_budget {
             true => self.close_over_budget(cx, connection),
-            false => connection.output.append(exec.out, exec.lent),
+            false => connection.output.append(exec.out, exec.inserted),
         }
         if connection.client.reply_mode == ReplyMode::Skip {
             connection.client.reply_mode = ReplyMode::On;
@@ -245,13 +246,13 @@ impl Core {
             watching,
             held: Held::new(),
             out: Vec::new(),
-            lent: Vec::new(),
-            lent_bytes: 0,
+            inserted: Vec::new(),
+            inserted_bytes: 0,
             owned_bytes: 0,
             is_over_budget: false,
             started: false,
             changes_slots: false,
-            migrate_gate: None,
+            migrate_check: None,
             commit_wait: None,
             barriers: Vec::new(),
             muted: false,
@@ -340,7 +341,7 @@ impl Core {
                 queued.command,
                 &args,
             );
-            let (bytes, mut is_too_large) = (start + exec.lent_bytes, false);
+            let (bytes, mut is_too_large) = (start + exec.inserted_bytes, false);
             if bytes >= Lent::DETACHED_MIN && !caller.primary {
                 let verdict = self.cx.check_replies(
                     queued.command,

@@ -346,7 +346,7 @@ impl Core {
                 if is_shown_when_run(&self.cx, command) {
                     feed_monitors(&mut self.cx, &connection.client, command, &args);
                 }
-                if self.cx.gates.notes_reads {
+                if self.cx.restrictions.notes_reads {
                     note_read_of(&self.cx, connection, command, &args, &held);
                 }
                 let plan = guarded(plan, &held[0], &connection.client, command, &args);

@@ -251,7 +251,7 @@ impl Core {
                     .failed_for(&args.caller, command, &error, out, start);
             }
         }
-        if self.cx.gates.read_only && out[start..].starts_with(b"-READONLY ") {
+        if self.cx.restrictions.read_only && out[start..].starts_with(b"-READONLY ") {
             dismiss_script_writer(&mut self.cx, client.id);
         }
         // The time of the called commands is counted for them and for the script.
@@ -305,8 +305,8 @@ impl Core {
                 return Err(error);
             }
         }
-        let gates = self.cx.gates;
-        let rights = Rights::of(flags, read_only, gates, client.primary, || {
+        let restrictions = self.cx.restrictions;
+        let rights = Rights::of(flags, read_only, restrictions, client.primary, || {
             self.memory.is_short() && self.is_out_of_memory(held, &args.caller)
         })?;
         let request = scripting::read(args)?;
@@ -399,7 +399,7 @@ impl Core {
         // If the server ends before the script does, other requests stay refused: no client may see the script's changes.
         if was_busy && !self.cx.stopping {
             self.cx.scripting.scripts.scripts.end_busy(self.cx.index);
-            self.cx.gates.busy = self.cx.scripting.is_busy();
+            self.cx.restrictions.busy = self.cx.scripting.is_busy();
             log::info!("The slow script {name} has ended");
         }
         if is_shared {

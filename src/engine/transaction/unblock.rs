@@ -121,7 +121,7 @@ impl Core {
 
     /// Once loading has ended: continues the deferred writes to linked keys that a crash has interrupted.
     pub(crate) fn resume_deferred_writes(&mut self) {
-        if !self.cx.gates.loading
+        if !self.cx.restrictions.loading
             && let Some(mut shard) = self.cx.shard.take_if(|it| !it.keyspace.deferred.is_empty())
         {
             resume_deferred(&mut shard);

@@ -29,7 +29,7 @@ impl Batch {
         strings: &mut [VecDeque<Lent>],
         mut count: impl FnMut(u16, &Args<'_>, u64, usize) -> Result<(), ErrorReply>,
     ) -> Option<Vec<Lent>> {
-        let (group, mut lent) = (self.group.as_deref().expect(HAS_GROUP), Vec::new());
+        let (group, mut inserted) = (self.group.as_deref().expect(HAS_GROUP), Vec::new());
         let (mut bytes, mut share_ticks) = (self.inline.len(), 0);
         // The fragment of each part, with the index of its next reply.
         let mut fragments = SmallVec::<[(&Fragment, usize); 16]>::new();
@@ -70,7 +70,7 @@ impl Batch {
                     let range = fragment.replies(*next..*next + requests as usize);
                     *next += requests as usize;
                     if let Some(strings) = strings.get_mut(usize::from(index)) {
-                        move_lent(strings, &range, out.len(), &mut lent);
+                        move_inserted(strings, &range, out.len(), &mut inserted);
                     }
                     append(out, &fragment.out[range.start..], range.len());
                 }
@@ -80,7 +80,7 @@ impl Batch {
                 }
                 Source::ExecEnd => {
                     if let Some(error) = &group.exec_refusal {
-                        lent.retain(|text: &Lent| text.at < exec_start);
+                        inserted.retain(|text: &Lent| text.at < exec_start);
                         out.truncate(exec_start);
                         Reply::new(out, false).error(error);
                     }
@@ -97,13 +97,13 @@ impl Batch {
                         prefetch(fragment.out.as_ptr().wrapping_add(range.end + 256));
                         &fragment.out[range]
                     };
-                    let (start, earlier) = (out.len(), lent.len());
+                    let (start, earlier) = (out.len(), inserted.len());
                     let move_string = |index: usize, rest: &[u8], to| {
                         let at = rest.as_ptr().addr()
                             - fragment_of(&self.parts[index]).out.as_ptr().addr();
                         strings
                             .get_mut(index)
-                            .is_some_and(|it| move_lent(it, &(at..at + 1), to, &mut lent))
+                            .is_some_and(|it| move_inserted(it, &(at..at + 1), to, &mut inserted))
                     };
                     let mut reply = Reply::new(out, self.origin.caller.resp3);
                     let request = shared.next().expect("each divided request is kept");
@@ -125,28 +125,28 @@ impl Batch {
                         &mut reply,
                     );
                     if out.get(start) == Some(&b'-') {
-                        lent.truncate(earlier);
+                        inserted.truncate(earlier);
                     }
-                    let shared: usize = lent[earlier..].iter().map(|it| it.text.len()).sum();
+                    let shared: usize = inserted[earlier..].iter().map(|it| it.text.len()).sum();
                     let ticks = key_ticks * u64::from(keys);
                     if let Err(error) =
                         count(request.command, &args, ticks, out.len() - start + shared)
                     {
-                        lent.truncate(earlier);
+                        inserted.truncate(earlier);
                         out.truncate(start);
                         Reply::new(out, false).error(&error);
                     }
                 }
             }
         }
-        Some(lent)
+        Some(inserted)
     }
 }
 
 /// Moves the strings that belong into these bytes, which are copied to offset `to`, and returns whether there are any.
 /// Earlier ones are left from failed requests.
 #[inline]
-fn move_lent(
+fn move_inserted(
     from: &mut VecDeque<Lent>,
     range: &Range<usize>,
     to: usize,

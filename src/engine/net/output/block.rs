@@ -18,7 +18,7 @@ pub(super) enum Block {
     /// Bytes that were written to the output.
     Written(Vec<u8>),
     /// A long text that was not copied.
-    Lent {
+    Inserted {
         /// Bytes that precede the text.
         before: Vec<u8>,
         text: Shared,
@@ -33,15 +33,15 @@ impl Block {
     pub fn slices(&self) -> [&[u8]; 2] {
         match self {
             Block::Written(bytes) => [bytes, &[]],
-            Block::Lent { before, text, at } => [before, &text[*at..]],
+            Block::Inserted { before, text, at } => [before, &text[*at..]],
         }
     }
 
     /// The number of those bytes.
     #[inline]
     pub fn len(&self) -> usize {
-        let [written, lent] = self.slices();
-        written.len() + lent.len()
+        let [written, inserted] = self.slices();
+        written.len() + inserted.len()
     }
 
     /// The text, if it has one that was not copied.
@@ -49,7 +49,7 @@ impl Block {
     pub fn text(&self) -> Option<&Shared> {
         match self {
             Block::Written(_) => None,
-            Block::Lent { text, .. } => Some(text),
+            Block::Inserted { text, .. } => Some(text),
         }
     }
 
@@ -57,12 +57,12 @@ impl Block {
     #[inline]
     pub fn allocated(&self) -> usize {
         match self {
-            Block::Lent {
+            Block::Inserted {
                 before,
                 text: Shared::Owned(text),
                 ..
             } => allocated(before) + allocated(text),
-            Block::Written(bytes) | Block::Lent { before: bytes, .. } => allocated(bytes),
+            Block::Written(bytes) | Block::Inserted { before: bytes, .. } => allocated(bytes),
         }
     }
 

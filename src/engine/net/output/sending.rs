@@ -26,7 +26,7 @@ impl Output {
     /// Whether the next send should use [`Output::gather`], unless the connection has TLS.
     #[inline]
     pub fn is_worth_gathering(&self) -> bool {
-        self.full.len() > 1 || matches!(self.full.front(), Some(Block::Lent { .. }))
+        self.full.len() > 1 || matches!(self.full.front(), Some(Block::Inserted { .. }))
     }
 
     /// Begins a send of the next blocks that no hold keeps back. [`Output::gathered`] returns them.
@@ -81,7 +81,7 @@ impl Output {
     pub fn take(&mut self, saves_memory: bool) -> Vec<u8> {
         let written = self.written();
         let buffer = match self.full.front() {
-            Some(Block::Lent { .. }) => self.copy_lent_blocks(saves_memory),
+            Some(Block::Inserted { .. }) => self.copy_inserted_blocks(saves_memory),
             _ => self.take_written_block(),
         };
         self.closed_bytes = written - self.current.len();
@@ -104,7 +104,7 @@ impl Output {
     }
 
     /// Copies the next piece of the first long string into a buffer, or as many whole strings as fit into a piece.
-    fn copy_lent_blocks(&mut self, saves_memory: bool) -> Vec<u8> {
+    fn copy_inserted_blocks(&mut self, saves_memory: bool) -> Vec<u8> {
         let piece_bytes = match saves_memory {
             // The strings of keys have reserved the memory for a copy.
             true => self.reserved_bytes.clamp(SHORT_PIECE_BYTES, BLOCK_BYTES),
@@ -113,9 +113,9 @@ impl Output {
         let unsent_bytes = self.owed();
         let mut buffer = Vec::new();
         while self.taken < self.holds.first()
-            && let Some(next @ Block::Lent { .. }) = self.full.front()
+            && let Some(next @ Block::Inserted { .. }) = self.full.front()
             && (buffer.is_empty() || buffer.len() + next.len() <= piece_bytes)
-            && let Some(Block::Lent { before, text, at }) = self.pop()
+            && let Some(Block::Inserted { before, text, at }) = self.pop()
         {
             let end = text.len().min(at + piece_bytes);
             self.full_bytes -= before.len() + (end - at);
@@ -128,7 +128,7 @@ impl Output {
             }
             buffer.extend_from_slice(&text[at..end]);
             if end < text.len() {
-                self.push_front(Block::Lent {
+                self.push_front(Block::Inserted {
                     before: Vec::new(),
                     text,
                     at: end,
@@ -166,7 +166,7 @@ impl Output {
             self.reserved_bytes -= block.reserved();
             let buffer = match block {
                 Block::Written(buffer) => buffer,
-                Block::Lent { before, text, .. } => {
+                Block::Inserted { before, text, .. } => {
                     self.orphans.extend(text.into_orphan());
                     before
                 }

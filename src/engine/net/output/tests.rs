@@ -10,7 +10,7 @@ use super::sending::GATHERED_BLOCKS_MAX;
 use super::*;
 
 /// Writes a reply that consists of a header, the string and a line end.
-fn lend(output: &mut Output, text: &Text) -> Vec<u8> {
+fn insert_text(output: &mut Output, text: &Text) -> Vec<u8> {
     output.buffer().extend_from_slice(b"$head\r\n\r\n");
     let at = output.buffer().len() - 2;
     let text_of_key = LentText::Value(text.reader());
@@ -85,7 +85,7 @@ fn a_long_string_is_copied_in_pieces_for_tls_and_its_last_reader_keeps_it() {
     let mut output = Output::default();
     let expected = texts
         .each_ref()
-        .map(|text| lend(&mut output, text))
+        .map(|text| insert_text(&mut output, text))
         .concat();
     assert_eq!(output.owed(), expected.len());
     drop(texts);
@@ -114,7 +114,7 @@ fn a_pipeline_of_long_strings_takes_one_send_unless_it_has_too_many_blocks() {
     ] {
         let mut output = Output::default();
         let expected: Vec<u8> = (0..strings)
-            .flat_map(|_| lend(&mut output, &text))
+            .flat_map(|_| insert_text(&mut output, &text))
             .collect();
         assert!(output.is_worth_gathering());
         let received: Vec<u8> = (0..sends)
@@ -129,7 +129,7 @@ fn strings_reserve_their_length_up_to_a_limit_while_their_client_reads() {
     let texts = [RESERVED_MAX - 1, RESERVED_MAX + 1].map(|length| Text::new(vec![b'a'; length]));
     let mut output = Output::default();
     for text in &texts {
-        lend(&mut output, text);
+        insert_text(&mut output, text);
     }
     let reserved = |output: &mut Output| {
         output.measure();
@@ -183,7 +183,7 @@ fn any_mix_of_replies_gates_and_sends_delivers_the_cleared_bytes_in_order() {
                 }
                 2 | 3 => {
                     let text = Text::new(bytes);
-                    written.extend(lend(&mut output, &text));
+                    written.extend(insert_text(&mut output, &text));
                     keys.push(text);
                 }
                 4 => {

@@ -26,7 +26,7 @@ pub(super) struct Replies {
     /// Their offset in the fragment's buffer.
     pub from: usize,
     /// Their bytes outside of that, and the part of those that no key holds.
-    lent: usize,
+    inserted: usize,
     owned: usize,
     /// The memory and the length that the other shards know of.
     reported: [usize; 2],
@@ -36,9 +36,9 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    fn count(&mut self, lent: &Lent) {
-        self.lent += lent.text.len();
-        self.owned += lent.owned_bytes();
+    fn count(&mut self, inserted: &Lent) {
+        self.inserted += inserted.text.len();
+        self.owned += inserted.owned_bytes();
     }
 }
 
@@ -58,7 +58,7 @@ impl Execution<'_> {
     /// The length of the section's replies.
     #[inline(always)]
     pub(super) fn reply_bytes(&self) -> usize {
-        self.out.len() - self.replies.from + self.replies.lent
+        self.out.len() - self.replies.from + self.replies.inserted
     }
 
     /// Takes the strings of the reply that begins at `start`, or moves all of it out of the buffer if it is large.
@@ -66,9 +66,9 @@ impl Execution<'_> {
     pub(super) fn separate_reply(&mut self, request: &FragmentRequest, start: usize) {
         // A handler leaves all its strings on one shard. Within an EXEC, that can be any of those that are held.
         let has_strings = |shard: &ShardGuard| !shard.shared_strings.is_empty();
-        let lender = self.held.iter().position(has_strings);
-        if lender.is_some() || self.reply_bytes() >= Lent::DETACHED_MIN {
-            self.separate_large_reply(request, start, lender);
+        let source = self.held.iter().position(has_strings);
+        if source.is_some() || self.reply_bytes() >= Lent::DETACHED_MIN {
+            self.separate_large_reply(request, start, source);
         }
     }
 
@@ -77,18 +77,18 @@ impl Execution<'_> {
         &mut self,
         request: &FragmentRequest,
         start: usize,
-        lender: Option<usize>,
+        source: Option<usize>,
     ) {
-        let before = start - self.replies.from + self.replies.lent;
+        let before = start - self.replies.from + self.replies.inserted;
         let may_detach =
-            lender.is_none() && !request.is_share() && self.fragment.caller_of(request).borrows;
+            source.is_none() && !request.is_share() && self.fragment.caller_of(request).borrows;
         let detached = may_detach.then(|| Lent::detach(&mut self.out, start, before));
-        let strings = std::mem::take(&mut self.held[lender.unwrap_or(0)].shared_strings);
-        for mut lent in strings.into_iter().chain(detached.flatten()) {
-            lent.adopt();
-            self.replies.count(&lent);
-            self.growth.add(lent.owned_bytes());
-            self.section.extras().lent.push(lent);
+        let strings = std::mem::take(&mut self.held[source.unwrap_or(0)].shared_strings);
+        for mut inserted in strings.into_iter().chain(detached.flatten()) {
+            inserted.adopt();
+            self.replies.count(&inserted);
+            self.growth.add(inserted.owned_bytes());
+            self.section.extras().lent.push(inserted);
         }
     }
 
@@ -133,7 +133,7 @@ impl Execution<'_> {
     #[cold]
     fn is_batch_too_large(&mut self, core: &Core, command: &Registered) -> bool {
         let length = self.reply_bytes();
-        let mut bytes = [length - self.replies.lent + self.replies.owned, length];
+        let mut bytes = [length - self.replies.inserted + self.replies.owned, length];
         if let Some(split) = self.split {
             let reported = std::mem::replace(&mut self.replies.reported, bytes);
             let new = [0, 1].map(|it| bytes[it].saturating_sub(reported[it]));

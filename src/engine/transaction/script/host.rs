@@ -173,7 +173,7 @@ impl ScriptHost<'_> {
             return Some([b"-", ErrorReply::OVER_BUDGET.as_bytes()].concat());
         }
         self.rights
-            .refusal(flags, self.core.cx.gates, self.has_written)
+            .refusal(flags, self.core.cx.restrictions, self.has_written)
     }
 
     /// The reason why this cluster node may not run a command, if so.
