@@ -272,30 +272,6 @@ impl Core {
         self.finish_committed();
     }
 
-    /// Writes the changes to the log. Replies that depend on the disk are held back from here on.
-    fn log_changes(&mut self) {
-        if self.aof.has_unlogged() {
-            self.aof.flush_home(&mut self.cx);
-            self.finish_splits();
-            self.finish_committed();
-        }
-        self.flush_pushes();
-        self.clients.take_served(&mut self.cx);
-        self.aof.flush_home(&mut self.cx);
-        self.aof.end_round(&mut self.cx);
-        self.exchange.pass_on(&mut self.cx);
-        if self.aof.has_pending_output(&self.cx) {
-            self.flush_pushes();
-            self.gate_output();
-        }
-    }
-
-    /// Releases the output of the round that has ended, or gates it.
-    pub(crate) fn gate_output(&mut self) {
-        let (cx, clients) = (&mut self.cx, &mut self.clients);
-        self.aof.gate_or_release(cx, clients, &mut self.exchange);
-    }
-
     /// Sends what is for other cores, and messages to clients that have not asked for them.
     fn send_messages(&mut self) {
         self.send_deregistrations();
@@ -309,24 +285,6 @@ impl Core {
         }
         if !self.pause_requests.is_empty() {
             self.report_pauses();
-        }
-    }
-
-    /// Sends the replies.
-    fn send_replies(&mut self) {
-        self.exchange.pool.free_sent_replies();
-        if self.clients.outbox.acks.is_busy() {
-            self.clients.exchange_acks(&mut self.cx);
-        }
-        self.clients.connections.send_dirty(&mut self.cx);
-        self.clients.outbox.acks.follow_gates(&mut self.cx);
-        self.cx.submit_journal();
-        if self.clients.outbox.acks.has_released() {
-            self.clients.resume_acknowledged(&mut self.cx);
-        }
-        if self.command_log.slow_runs() > 0 {
-            self.command_log
-                .write_slow_runs(&mut self.cx, &mut self.clients.connections, None);
         }
     }
 

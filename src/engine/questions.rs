@@ -18,8 +18,8 @@ use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;
 use crate::context::Context;
 use crate::core::Core;
+use crate::output::unaffected::{is_about_topology, is_unaffected};
 use crate::persistence::log::Aof;
-use crate::persistence::slow_disk::{is_about_topology, is_unaffected};
 use crate::request::suspend::Continuation;
 use crate::transaction::multi::Exec;
 

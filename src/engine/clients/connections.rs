@@ -6,8 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::net::{Awaited, Connection, Hold, Output, Sent, SpareBuffers};
-use slotwise_foundation::base::clock::ticks;
+use crate::net::{Connection, Output, SpareBuffers};
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::table::prefetch_all;
@@ -39,7 +38,7 @@ pub(crate) struct Connections {
     free: Vec<u32>,
     by_id: Option<Box<PlacesById>>,
     /// Connections with output that can be sent.
-    dirty: Vec<Place>,
+    pub dirty: Vec<Place>,
     /// Connections with kept input to execute.
     ready: VecDeque<u32>,
     /// How many have given up their sockets.
@@ -47,7 +46,7 @@ pub(crate) struct Connections {
     /// Tells whether those that wait are held up by the AOF.
     pub disk_stall: DiskStall,
 
-    spare_buffers: SpareBuffers,
+    pub spare_buffers: SpareBuffers,
     /// The sockets of replicas that this core watches, each with a place for its token.
     pub replicas: Vec<(Place, Arc<ReplicaSocket>)>,
 }
@@ -238,93 +237,6 @@ impl Connections {
             prefetch_all(std::slice::from_ref(connection));
         }
     }
-
-    /// Passes every connection's output to the ring.
-    pub fn send_dirty(&mut self, cx: &mut Context) {
-        self.send_stream(cx);
-        if self.dirty.is_empty() {
-            return;
-        }
-        let mut dirty = std::mem::take(&mut self.dirty);
-        let (stamp, now, mut moment) = (cx.links.stamps.next(), ticks(), None);
-        let uses_journal = cx.uses_journal();
-        for (index, &place) in dirty.iter().enumerate() {
-            if let Some(&next) = dirty.get(index + 1) {
-                self.prefetch(next);
-            }
-            let Some(mut connection) = self.take(place) else {
-                if self.is_being_served(place) {
-                    self.dirty.push(place); // sent when its script has ended
-                }
-                continue;
-            };
-            if uses_journal && connection.output.needs_journal_gate() {
-                cx.gate_until_durable(&mut connection);
-            }
-            if connection.needs_commit_gate() {
-                cx.gate_until_committed(&mut connection, &mut moment);
-            }
-            // Output that was written after this round's gate has to pass the next one.
-            connection.dirty = connection.has_ungated_output();
-            if connection.dirty {
-                self.dirty.push(place);
-                cx.poll_again(true);
-            }
-            let mut sends = connection.output.can_send() && !connection.state.is_closed();
-            if sends && connection.state.is_detached() {
-                sends = false;
-                self.spare_buffers.put(connection.output.take(true));
-                connection.output.end_send(&mut self.spare_buffers);
-                if connection.output.can_send() && !std::mem::replace(&mut connection.dirty, true) {
-                    self.dirty.push(place);
-                    cx.poll_again(true);
-                }
-            }
-            if sends && !cx.stopping && connection.is_corked(cx.clock.steady_ms()) {
-                sends = false;
-                if !std::mem::replace(&mut connection.dirty, true) {
-                    self.dirty.push(place);
-                }
-            }
-            if sends {
-                if connection.timing.read_at > 0 {
-                    cx.counters().request_latency.record(
-                        &connection.timing,
-                        now,
-                        cx.clock.logging,
-                        cx.observatory.scale,
-                    );
-                    connection.timing =
-                        cx.clock.timing(if connection.has_work() { now } else { 0 });
-                }
-                connection.corked_until_ms = None;
-                connection.client.active_ms = cx.clock.steady_ms();
-                let rests = !connection.state.is_waiting() && connection.batch.is_none();
-                connection.sent = Sent {
-                    stamp,
-                    commands: if rests { connection.commands } else { 0 },
-                };
-                begin_send(cx, &mut connection);
-                let is_ending = !connection.state.is_open() || connection.state.is_half_closed();
-                let awaits_send = is_ending
-                    || connection.state.waits_for(Awaited::Output)
-                    || connection.output.in_flight() >= cx.allowance.step;
-                cx.poll_again(awaits_send || connection.output.has_more());
-                connection
-                    .output
-                    .return_spare_buffer(&mut self.spare_buffers);
-            }
-            if connection.output.has_orphans() {
-                free_orphans(cx, &mut connection);
-            }
-            connection.output.measure();
-            self.put(connection);
-        }
-        dirty.clear();
-        dirty.append(&mut self.dirty);
-        self.dirty = dirty;
-        self.send_stream(cx); // a commit gate may have forwarded more writes
-    }
 }
 
 impl Clients {
@@ -375,22 +287,7 @@ impl Clients {
         if self.memory.are_limited() {
             self.memory.count_client(cx, &mut connection);
         }
-        let sends = if cx.round.is_gating() {
-            if !cx.round.is_ungated() && !connection.output.has_hold(Hold::Disk) {
-                connection.output.hold(Hold::Disk); // it was being served when all other connections were gated
-            }
-            connection.output.has_more()
-        } else {
-            connection.output.can_send()
-                || connection.needs_commit_gate()
-                || cx.journal_gates.is_on
-                    && !connection.pacing.is_congested
-                    && connection.output.needs_journal_gate()
-        };
-        if sends && !connection.dirty && !connection.state.is_closed() {
-            connection.dirty = true;
-            self.connections.dirty.push(connection.place);
-        }
+        self.connections.queue_output(cx, &mut connection);
         self.connections.put(connection);
     }
 
@@ -400,50 +297,6 @@ impl Clients {
         self.connections.queue(connection);
         // Without its shard a core sleeps although connections are queued, but this one may not need the shard.
         cx.poll_again(connection.ready && cx.shard.is_none());
-    }
-
-    /// Handles the completion of a send. Returns its bytes if it was not for a connection.
-    pub fn on_sent(&mut self, cx: &mut Context, completion: &Completion) -> Option<Vec<u8>> {
-        let place = Place::of_token(completion.token);
-        let block = cx.ring.take_sent(completion.token);
-        let Some(mut connection) = self.connections.take(place) else {
-            return Some(block);
-        };
-        let sent = completion.result.max(0) as usize;
-        cx.counters().bytes_out.add(sent as u64);
-        connection.bytes_out += sent as u64;
-        if sent > 0 {
-            connection.client.active_ms = cx.clock.steady_ms();
-        }
-        let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
-        let has_failed = completion.result <= 0 && !retry;
-        let rest = connection.output.in_flight() - sent;
-        if rest > 0 && !has_failed && !connection.state.is_closed() {
-            let is_socket_full = sent < connection.output.offered();
-            connection.output.set_in_flight(rest);
-            offer_to_socket(cx, &connection, block, is_socket_full);
-            if is_socket_full {
-                connection.pacing.is_congested = true;
-                cx.cron.has_idle_client = true; // ticks watch its progress
-            } else {
-                cx.poll_again(true); // a send that goes through at once does not end a sleep
-            }
-            self.put_back(cx, connection);
-            return None;
-        }
-        connection
-            .output
-            .end_send(&mut self.connections.spare_buffers);
-        if has_failed {
-            connection.output.clear();
-            self.shut_down(cx, &mut connection);
-        }
-        if connection.output.has_orphans() {
-            free_orphans(cx, &mut connection);
-        }
-        self.connections.spare_buffers.put(block);
-        self.put_back(cx, connection);
-        None
     }
 
     /// Ends a connection: no more input or output. It is freed when the ring has finished its operations.
@@ -658,39 +511,6 @@ impl Core {
         match connection.client.primary {
             true => self.run_feed_input(connection),
             false => self.run_kept_input(connection),
-        }
-    }
-}
-
-/// Passes the next output of a connection to the ring.
-#[inline]
-fn begin_send(cx: &mut Context, connection: &mut Connection) {
-    let output = &mut connection.output;
-    let mut buffer = Vec::new();
-    if connection.tls.is_none() && output.is_worth_gathering() {
-        output.gather();
-    } else {
-        buffer = output.take(cx.has_backpressure());
-        if let Some(channel) = &mut connection.tls {
-            channel.seal(&mut buffer);
-            output.set_in_flight(buffer.len());
-        }
-    }
-    cx.counters().writes.add(1);
-    offer_to_socket(cx, connection, buffer, false);
-}
-
-/// Offers the rest of the running send to the socket. Its bytes are in `buffer`, unless they are gathered.
-/// A `patient` send waits for room in the socket.
-#[inline]
-fn offer_to_socket(cx: &mut Context, connection: &Connection, buffer: Vec<u8>, patient: bool) {
-    let fd = connection.fd;
-    let token = connection.place.token();
-    match connection.output.gathered() {
-        Some((blocks, range)) => cx.ring.send_slices(fd, token, blocks, range, patient),
-        None => {
-            let from = buffer.len() - connection.output.in_flight();
-            cx.ring.send(fd, token, buffer, from, patient);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::net::{Awaited, Connection, Hold};
+use crate::net::Connection;
 use slotwise_foundation::base::slot::key_slot;
 use slotwise_foundation::resp::Reply;
 use slotwise_shard::mesh::Place;
@@ -17,9 +17,6 @@ use slotwise_shard::transaction::{Announcement, Transaction, Work};
 
 use crate::clients::Clients;
 use crate::context::{Context, Held};
-
-/// A connection with this many unconfirmed requests waits for them.
-const UNCONFIRMED_MAX: u32 = 16 * 1024;
 
 /// The subscribers of a core, and their changes that have not taken effect.
 #[derive(Default)]
@@ -34,7 +31,7 @@ pub(crate) struct Subscribers {
     pub announced: u64,
     pub confirmed: u64,
     /// A client may still be subscribed to a slot that this node has stopped serving.
-    has_unserved: bool,
+    pub has_unserved: bool,
 }
 
 impl Subscribers {
@@ -167,41 +164,6 @@ impl Subscribers {
         (connection.tracks, connection.needs_confirmation) = (tracker.is_some(), true);
         self.next.changes.push(Change::Tracker(client.id, tracker));
     }
-
-    /// Holds back the written reply of a request that has changed its client's tracking, until all shards know that.
-    pub fn await_confirmation(&mut self, cx: &Context, connection: &mut Connection) {
-        if std::mem::take(&mut connection.needs_confirmation) {
-            // The slot of an SSUBSCRIBE may have moved since its EXEC was admitted.
-            self.has_unserved |= !unserved_channels(cx, connection).is_empty();
-            connection.output.hold(Hold::Subscriptions);
-            self.confirm(connection, Vec::new());
-            connection.state.wait_for(Awaited::Confirmation);
-        }
-    }
-
-    /// Writes a reply when the next announcement takes effect. Until then the client can only change other subscriptions.
-    pub fn confirm(&mut self, connection: &mut Connection, reply: Vec<u8>) {
-        let place = connection.place;
-        self.next
-            .pushes
-            .extend([Push::Output(place, reply), Push::Confirmed(place)]);
-        connection.unconfirmed += 1;
-        connection.client.announcing = true;
-        connection.client.refresh();
-        if connection.unconfirmed >= UNCONFIRMED_MAX {
-            connection.state.wait_for(Awaited::Confirmation);
-        }
-    }
-
-    /// Ends the reply that begins at `start`. It must not overtake earlier confirmations.
-    #[inline]
-    pub fn end_reply(&mut self, connection: &mut Connection, start: usize) {
-        if connection.unconfirmed > 0 && !connection.is_muted() {
-            let reply = connection.output.buffer().split_off(start);
-            self.confirm(connection, reply);
-        }
-        connection.end_reply(start);
-    }
 }
 
 impl Clients {
@@ -236,27 +198,6 @@ impl Clients {
         }
     }
 
-    /// A request of this connection has taken effect, or with [`Place::NOWHERE`] a whole announcement.
-    pub fn on_confirmed(&mut self, cx: &mut Context, place: Place) {
-        if place == Place::NOWHERE {
-            self.subscribers.confirmed += 1;
-        } else if let Some(mut connection) = self.connections.take(place) {
-            self.write_late(cx, &mut connection);
-            connection.unconfirmed -= 1;
-            if connection.unconfirmed == 0 {
-                // A later request may be waiting for something else, such as the end of a pause.
-                if connection.state.waits_for(Awaited::Confirmation) {
-                    connection.state.end_wait(Awaited::Confirmation);
-                }
-                connection.output.end_hold(Hold::Subscriptions);
-                connection.client.announcing = false;
-                connection.client.refresh();
-                self.resume(cx, &mut connection);
-            }
-            self.put_back(cx, connection);
-        }
-    }
-
     /// Ends the subscriptions to the sharded channels of slots that this node does not serve.
     pub fn end_unserved_subscriptions(&mut self, cx: &mut Context) {
         let subscribers = &mut self.subscribers;
@@ -277,7 +218,7 @@ impl Clients {
 }
 
 /// A client's sharded channels whose slots this node does not serve.
-fn unserved_channels(cx: &Context, connection: &Connection) -> Vec<Box<[u8]>> {
+pub fn unserved_channels(cx: &Context, connection: &Connection) -> Vec<Box<[u8]>> {
     let (Some(map), Some(subscriptions)) = (cx.slots.map(), &connection.client.subscriptions)
     else {
         return Vec::new();

@@ -14,10 +14,25 @@ use crate::clients::Clients;
 use crate::clients::connections::Connections;
 use crate::context::Context;
 use crate::output::gate_list::{Gate, Opened};
-use crate::persistence::log::{Aof, Arrival, Behind, Outcomes};
-use crate::persistence::slow_disk::{are_unaffected, take_unaffected};
+use crate::output::unaffected::{are_unaffected, take_unaffected};
+use crate::persistence::log::{Aof, Outcomes};
 use crate::request::exchange::Exchange;
 use crate::transaction::split::note_logged;
+
+/// A transaction, one of its shards, and the outcome there.
+pub(crate) type Arrival = (Arc<Transaction>, usize, Outcome);
+
+/// What a gate holds beside the output of connections, released when the log positions are reached.
+#[derive(Default)]
+pub(crate) struct Behind {
+    pub positions: Vec<LogPosition>,
+    /// A split transaction that must be committed too; zero for none.
+    commit: u64,
+    /// Replies to the requests of other cores.
+    replies: Vec<Box<Fragment>>,
+    pub(crate) arrivals: Vec<Arrival>,
+    pub(crate) mails: Vec<(usize, CoreMessage)>,
+}
 
 impl Aof {
     /// Whether a connection's last direct writes have yet to pass the disk's gate, which later ordered writes must not precede.
@@ -311,6 +326,79 @@ impl Aof {
             clients.resume(cx, &mut connection);
         }
         clients.put_back(cx, connection);
+    }
+
+    /// Adds a gate that holds no connection's output.
+    fn await_positions(&mut self, rest: Behind) {
+        let outputs = Vec::new();
+        self.gates.push(Gate { outputs, rest });
+    }
+
+    /// The oldest transaction for whose commit a gate waits.
+    pub fn awaited_commit(&self) -> Option<u64> {
+        let commits = self.gates.rests().map(|rest| rest.commit);
+        commits.filter(|commit| *commit > 0).min()
+    }
+
+    /// Begins to gate replies, since one depends on unwritten data. Connections are gated at the end of the turn, before any of
+    /// its output is sent.
+    #[cold]
+    pub fn begin_gating(&mut self, cx: &mut Context) {
+        self.slow = true;
+        cx.round.begin_gating();
+        cx.restrictions.notes_reads = !cx.journal().is_open();
+    }
+
+    /// Gates the output of all connections.
+    #[cold]
+    pub fn gate_connections(&mut self, cx: &mut Context, connections: &mut Connections) {
+        cx.round.all_gated();
+        connections.change_output(|output| {
+            let changes = !output.has_hold(Hold::Disk);
+            if changes {
+                output.hold(Hold::Disk);
+            }
+            changes
+        });
+    }
+
+    /// Regular work while replies are gated: opens gates, and ends gating when no reply waits any more.
+    #[cold]
+    pub fn gates_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
+        self.open_gates(cx, clients);
+        if !self.is_idle() {
+            return;
+        }
+        (self.slow, cx.restrictions.notes_reads) = (false, false);
+        if cx.round.is_ungated() {
+            return;
+        }
+        cx.round.end_gating();
+        clients.connections.change_output(|output| {
+            output.end_hold(Hold::Disk);
+            true
+        });
+    }
+
+    /// At the end of a turn: asks the threads that write logs to wake this core when they reach a position that it waits for.
+    #[cold]
+    pub fn await_writes(&mut self, cx: &mut Context) {
+        let waits = |position: &&LogPosition| !position.is_written();
+        let positions = self.gates.rests().flat_map(|rest| &rest.positions);
+        for position in positions.filter(waits) {
+            position.wake_when_written(cx.index);
+            // It was written before the thread knew that this core waits: run the next turn at once.
+            cx.poll_again(position.is_written());
+        }
+    }
+
+    /// Whether nothing waits for a log position that is not reached.
+    fn is_idle(&mut self) -> bool {
+        self.own.retain(|position| !position.is_reached());
+        self.gates.is_empty()
+            && self.arrivals.is_empty()
+            && self.own.is_empty()
+            && self.positions.is_empty()
     }
 }
 

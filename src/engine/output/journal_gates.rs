@@ -21,7 +21,7 @@ use slotwise_store::persistence::aof::journal::{Journal, ShardMask, mask_of};
 use crate::context::Context;
 use crate::core::Core;
 use crate::output::commit_gates::Gated;
-use crate::persistence::slow_disk::{knows_no_data, read_slots};
+use crate::output::unaffected::{knows_no_data, read_slots};
 
 /// What a gate waits for.
 #[derive(Clone, Copy, Debug)]

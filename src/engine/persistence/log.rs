@@ -41,7 +41,8 @@ use slotwise_store::persistence::aof::log::{
 use crate::clients::Clients;
 use crate::cluster::transfer;
 use crate::context::Context;
-use crate::output::gate_list::{Gate, Gates};
+use crate::output::disk_gates::{Arrival, Behind};
+use crate::output::gate_list::Gates;
 use crate::persistence::reload::end_reload;
 use crate::persistence::slow_disk::defer_log;
 
@@ -50,9 +51,6 @@ const RETRY_MS: i64 = 100;
 
 /// The results of split transactions on one shard.
 pub(crate) type Outcomes = Vec<(Arc<Transaction>, Outcome)>;
-
-/// A transaction, one of its shards, and the outcome there.
-pub(crate) type Arrival = (Arc<Transaction>, usize, Outcome);
 
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
@@ -85,12 +83,6 @@ pub(crate) struct Aof {
 }
 
 impl Aof {
-    /// The oldest transaction for whose commit a gate waits.
-    pub fn awaited_commit(&self) -> Option<u64> {
-        let commits = self.gates.rests().map(|rest| rest.commit);
-        commits.filter(|commit| *commit > 0).min()
-    }
-
     /// Regular work for the logs.
     pub fn logs_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
         if self.slow || !self.gates.is_empty() {
@@ -111,12 +103,6 @@ impl Aof {
         } else if cx.index == 0 && status.health.summary().appends_fail() {
             self.retry_appends(cx);
         }
-    }
-
-    /// Adds a gate that holds no connection's output.
-    pub fn await_positions(&mut self, rest: Behind) {
-        let outputs = Vec::new();
-        self.gates.push(Gate { outputs, rest });
     }
 
     /// Writes what the core's own shard has recorded, at the end of the turn and before any reply of it is sent.
@@ -450,34 +436,11 @@ fn sync_failed(cx: &Context, error: &std::io::Error) {
     health.report(Event::SyncFailed(errno));
 }
 
-/// What a gate holds beside the output of connections, released when the log positions are reached.
-#[derive(Default)]
-pub(crate) struct Behind {
-    pub positions: Vec<LogPosition>,
-    /// A split transaction that must be committed too; zero for none.
-    pub commit: u64,
-    /// Replies to the requests of other cores.
-    pub replies: Vec<Box<Fragment>>,
-    pub(crate) arrivals: Vec<Arrival>,
-    pub(crate) mails: Vec<(usize, CoreMessage)>,
-}
-
 /// A sync that is running.
 struct Sync {
     file: Arc<LogFile>,
     /// Bytes of the file that are on disk when it ends.
     to: u64,
-}
-
-impl Aof {
-    /// Whether nothing waits for a log position that is not reached.
-    pub(super) fn is_idle(&mut self) -> bool {
-        self.own.retain(|position| !position.is_reached());
-        self.gates.is_empty()
-            && self.arrivals.is_empty()
-            && self.own.is_empty()
-            && self.positions.is_empty()
-    }
 }
 
 /// Ends the unit. If several shards have recorded a part of it, each part says so.

@@ -16,7 +16,7 @@ use slotwise_shard::transaction::plan::Order;
 use crate::clients::monitor::CommandLog;
 use crate::context::Context;
 use crate::core::Core;
-use crate::persistence::slow_disk::is_unaffected;
+use crate::output::unaffected::is_unaffected;
 use crate::request::checks::Paused;
 use crate::request::checks::readmit;
 use crate::request::long_command::end_before_blocking;

@@ -17,7 +17,7 @@ use slotwise_shard::transaction::{Transaction, Work};
 use crate::clients::monitor::feed_monitors;
 use crate::context::{Context, Held, shard_refs};
 use crate::core::Core;
-use crate::persistence::slow_disk::note_read_of;
+use crate::output::unaffected::note_read_of;
 use crate::replication::apply::replay_held;
 use crate::request::forward::BORROW_MAX;
 use crate::request::suspend::Continuation;

@@ -1,0 +1,203 @@
+//! Finds the replies that need not wait for a slow disk.
+
+use smallvec::{SmallVec, smallvec};
+
+use crate::net::{Connection, Hold};
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::{Behavior, Command, Extent, Flags, Group, Run};
+use slotwise_dispatch::table::{CommandTable, Registered};
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::fragment::Fragment;
+
+use crate::context::{Context, Held};
+
+/// Before a command runs while some logs are slow: notes which slots its reply depends on, if they are few.
+#[cold]
+pub fn note_read(
+    cx: &Context,
+    connection: &mut Connection,
+    command: &'static Registered,
+    args: &Args<'_>,
+    slot: Slot,
+) {
+    if connection.batch.is_some() {
+        return;
+    }
+    let is_own = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
+    let slots = match command.spec.run {
+        Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(smallvec![slot]),
+        _ if knows_no_data(command.spec) => Some(SmallVec::new()),
+        _ => read_slots(command.spec, args),
+    };
+    if let Some(slots) = slots
+        && slots.iter().all(is_own)
+        && is_unaffected(cx, connection)
+        && let Some(unaffected) = &mut connection.unaffected
+    {
+        unaffected.noted += 1;
+        unaffected.slots.extend_from_slice(&slots);
+    }
+}
+
+/// The same for a read of keys on several shards, all of which are held.
+#[cold]
+pub fn note_read_of(
+    cx: &Context,
+    connection: &mut Connection,
+    command: &'static Registered,
+    args: &Args<'_>,
+    held: &Held,
+) {
+    let is_clean_in = |slot: Slot| {
+        let owner = usize::from(slot) % cx.shards;
+        let shard = held.iter().find(|shard| shard.index == owner);
+        is_clean(shard.map(|shard| &**shard), slot)
+    };
+    if let Some(slots) = read_slots(command.spec, args)
+        && slots.iter().all(|&slot| is_clean_in(slot))
+    {
+        let others = u64::from(connection.unaffected.is_some());
+        if is_unaffected(cx, connection)
+            && let Some(unaffected) = &mut connection.unaffected
+        {
+            unaffected.noted += others; // the first read is among the earlier commands
+        }
+    }
+}
+
+/// Before a request is refused: an error such as MISCONF depends on no data, so it must not wait for the disk.
+pub fn note_refusal(cx: &Context, connection: &mut Connection) {
+    connection.exposure.add(0, 0);
+    if cx.restrictions.notes_reads && connection.batch.is_none() {
+        is_unaffected(cx, connection);
+    }
+}
+
+/// Whether all output that this connection still has to get is independent of unwritten data.
+pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
+    if connection.unaffected.is_some() {
+        return true;
+    }
+    let client = &connection.client;
+    let is_owed = connection.output.has_held(Hold::Disk, 0)
+        || (cx.round.is_ungated() && connection.output.has_more());
+    if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
+        return false;
+    }
+    connection.unaffected.insert(Box::default()).commands = connection.commands;
+    true
+}
+
+/// Whether this turn's replies to a connection depend only on slots whose changes are all written. `own` is the shard of this
+/// core, unless it is lent.
+pub fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool {
+    let Some(unaffected) = connection.unaffected.take() else {
+        return false;
+    };
+    connection.commands == unaffected.commands + unaffected.noted
+        && unaffected.slots.iter().all(|&slot| is_clean(own, slot))
+}
+
+/// The same for the requests of a fragment.
+pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandTable) -> bool {
+    fragment.execs.is_empty()
+        && !fragment.sections[0].has(|it| it.blocked.is_some())
+        && fragment.shards.len() < 2
+        && fragment.requests.iter().all(|request| {
+            let spec = table.by_id(request.command).spec;
+            match (spec.run, fragment.key(request)) {
+                (Run::Shard(_), Some(key)) => {
+                    spec.flags.has(Flags::READONLY) && is_clean(own, key.slot)
+                }
+                _ => read_slots(spec, &fragment.args(request))
+                    .is_some_and(|slots| slots.iter().all(|&slot| is_clean(own, slot))),
+            }
+        })
+}
+
+/// Whether a command's reply depends only on the state of clients and the server.
+pub fn knows_no_data(spec: &Command) -> bool {
+    matches!(spec.run, Run::Client(_))
+        && matches!(spec.docs.group, Group::Connection | Group::Server)
+        && spec.behavior != Behavior::InspectsData
+        || is_about_topology(spec)
+}
+
+/// Whether it is one of the cluster commands with which clients and operators get around a node whose disk has failed.
+pub fn is_about_topology(spec: &Command) -> bool {
+    spec.docs.group == Group::Cluster
+        && matches!(
+            spec.name,
+            "INFO"
+                | "NODES"
+                | "SLOTS"
+                | "SHARDS"
+                | "MYID"
+                | "MYSHARDID"
+                | "LINKS"
+                | "REPLICAS"
+                | "SLAVES"
+                | "KEYSLOT"
+                | "FAILOVER"
+                | "MEET"
+                | "FORGET"
+                | "ASKING"
+                | "READONLY"
+                | "READWRITE"
+        )
+}
+
+/// The slots of the keys that a command reads, if it does nothing but read and reply; else `None`.
+pub fn read_slots(spec: &Command, args: &Args<'_>) -> Option<SmallVec<[Slot; 32]>> {
+    let reads = matches!(spec.run, Run::Keys { .. } | Run::Plan(_, Extent::Keys))
+        && spec.flags.has(Flags::READONLY)
+        && !spec.flags.has(Flags::BLOCKING);
+    if !reads {
+        return None;
+    }
+    let places = key_places(spec, args).filter(|places| !places.is_empty())?;
+    let slots = places
+        .iter()
+        .map(|(place, _)| key_slot(args.get(*place as usize)));
+    Some(slots.collect())
+}
+
+fn is_clean(own: Option<&Shard>, slot: Slot) -> bool {
+    own.is_some_and(|shard| {
+        shard.uncommitted == 0 && shard.log.as_ref().is_none_or(|log| log.is_clean(slot))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use slotwise_dispatch::table::commands;
+    use slotwise_foundation::resp::request::Caller;
+
+    #[test]
+    fn what_rests_on_no_data_and_which_reads_tell_their_keys() {
+        let spec = |words: &[&str]| {
+            let owned: slotwise_foundation::resp::request::OwnedArgs =
+                words.iter().map(|word| word.as_bytes()).collect();
+            let args = owned.args(Caller::default());
+            let command = slotwise_dispatch::admit::find(commands(), &args).unwrap();
+            (
+                knows_no_data(command.spec),
+                read_slots(command.spec, &args).map(|s| s.len()),
+            )
+        };
+        let tell_nothing = "PING, ECHO x, INFO, CONFIG GET x, CLIENT ID, SELECT 1, TIME";
+        let are_neither = "WAIT 0 0, DEBUG SLEEP 0, DBSIZE, EXEC, SET a b, MSET a b, BLPOP a 0";
+        for (requests, knows_nothing) in [(tell_nothing, true), (are_neither, false)] {
+            for request in requests.split(", ") {
+                let words: Vec<&str> = request.split(' ').collect();
+                assert_eq!(spec(&words), (knows_nothing, None), "{request}");
+            }
+        }
+        assert_eq!(spec(&["MGET", "a", "b"]), (false, Some(2)));
+        assert_eq!(spec(&["SINTERCARD", "2", "a", "b"]), (false, Some(2)));
+        assert_eq!(spec(&["XREAD", "STREAMS", "a", "0"]).1, None, "it may wait");
+    }
+}
