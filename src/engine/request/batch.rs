@@ -32,7 +32,8 @@ impl Core {
     pub(crate) fn add_to_batch(
         &mut self,
         connection: &mut Connection,
-        (plan, owners): (&Plan, &[u16]),
+        plan: &Plan,
+        owners: &[u16],
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -69,13 +70,9 @@ impl Core {
             }
         }
         if plan.order() >= Order::Sequential {
-            return self.exchange.add_sequential(
-                &self.cx,
-                connection,
-                (plan, owners),
-                command,
-                args,
-            );
+            return self
+                .exchange
+                .add_sequential(&self.cx, connection, plan, owners, command, args);
         }
         // In cluster mode the keys of a client's request share a slot.
         let is_one_slot = self.cx.slots.map().is_some() && !args.caller.primary;
@@ -101,7 +98,7 @@ impl Core {
                 let first = || connection.batch.as_ref()?.first_shard();
                 let owner = owner.or_else(first).unwrap_or(self.cx.index);
                 self.exchange
-                    .add_request(&self.cx, connection, plan, owner, (command, args));
+                    .add_request(&self.cx, connection, plan, owner, command, args);
             }
         }
     }
@@ -110,7 +107,8 @@ impl Core {
     pub(crate) fn add_exec(
         &mut self,
         connection: &mut Connection,
-        (plan, owners): (&Plan, &[u16]),
+        plan: &Plan,
+        owners: &[u16],
         queue: &[Queued],
         watching: Option<Box<Watching>>,
     ) {
@@ -135,18 +133,13 @@ impl Core {
         for queued in queue {
             let (command, args) = (queued.command, queued.args(connection.client.caller()));
             match only {
-                _ if is_sequential => self.exchange.add_sequential(
-                    &self.cx,
-                    connection,
-                    (plan, owners),
-                    command,
-                    &args,
-                ),
-                Some(owner) => {
-                    self.exchange
-                        .add_request(&self.cx, connection, plan, owner, (command, &args))
-                }
-                None => self.add_to_batch(connection, (plan, owners), command, &args),
+                _ if is_sequential => self
+                    .exchange
+                    .add_sequential(&self.cx, connection, plan, owners, command, &args),
+                Some(owner) => self
+                    .exchange
+                    .add_request(&self.cx, connection, plan, owner, command, &args),
+                None => self.add_to_batch(connection, plan, owners, command, &args),
             }
             may_retry |= is_sequential
                 && watching.is_none()
@@ -300,12 +293,13 @@ impl Exchange {
         connection: &mut Connection,
         plan: &Plan,
         owner: usize,
-        (command, args): (&'static Registered, &Args<'_>),
+        command: &'static Registered,
+        args: &Args<'_>,
     ) {
         if plan.order() >= Order::Sequential {
             let mut owners = Owners::from_slice(&[owner as u16]);
             cx.add_linked(&mut owners, command, args);
-            return self.add_sequential(cx, connection, (plan, &owners), command, args);
+            return self.add_sequential(cx, connection, plan, &owners, command, args);
         }
         let (batch, pool) = self.open_batch(cx, connection, plan);
         batch.push(owner, command, args, pool);
@@ -358,7 +352,8 @@ impl Exchange {
         &mut self,
         cx: &Context,
         connection: &mut Connection,
-        (plan, owners): (&Plan, &[u16]),
+        plan: &Plan,
+        owners: &[u16],
         command: &'static Registered,
         args: &Args<'_>,
     ) {

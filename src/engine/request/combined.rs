@@ -12,14 +12,15 @@ use slotwise_dispatch::admit;
 use slotwise_dispatch::client::{Context as Invocation, Step};
 use slotwise_dispatch::spec::{Behavior, Flags, Run};
 use slotwise_foundation::resp::Reply;
-use slotwise_foundation::resp::request::{Args, Span};
+use slotwise_foundation::resp::request::Args;
 use slotwise_shard::mesh::control_message::ControlAsk;
 use slotwise_shard::mesh::message::Ask;
 
 use crate::context::Context;
 use crate::core::Core;
 use crate::questions::Asked;
-use crate::request::parse::{Item, LOOKAHEAD, Reading, Stop};
+use crate::request::cursor::Requests;
+use crate::request::parse::{LOOKAHEAD, Reading, Stop};
 
 /// Most answers that the CLIENT LISTs of one question wait for, unless they were parsed together.
 const ANSWERS_MAX: usize = 4096;
@@ -29,11 +30,12 @@ impl Core {
     /// are no others. The connection waits for the answer. Returns how many requests have begun: none if there are
     /// fewer than two, or if each has to be looked at by itself.
     #[cold]
-    pub(crate) fn begin_combined(
+    pub(super) fn begin_combined(
         &mut self,
         connection: &mut Connection,
         bytes: &[u8],
-        (spans, items, stop): (&mut Vec<Span>, &mut Vec<Item>, &mut Stop),
+        requests: &mut Requests,
+        stop: &mut Stop,
         most: usize,
     ) -> usize {
         let client = &connection.client;
@@ -48,8 +50,8 @@ impl Core {
         }
         let (mut asks, mut asked) = (Vec::new(), Vec::new());
         loop {
-            let all = Args::new(bytes, spans, connection.client.caller());
-            for item in &items[asks.len()..] {
+            let all = Args::new(bytes, &requests.spans, connection.client.caller());
+            for item in &requests.items[asks.len()..] {
                 let is_alike = |(ask, _): &(Ask, Asked)| {
                     let mut earlier = asks.iter().map(std::mem::discriminant);
                     earlier
@@ -67,15 +69,15 @@ impl Core {
                 break;
             };
             let begun = asks.len();
-            if begun < items.len()
+            if begun < requests.items.len()
                 || begun + LOOKAHEAD > most
                 || !matches!(asks[0], Ask::Control(_))
                     && (begun + LOOKAHEAD) * (self.cx.shards + 1) > ANSWERS_MAX
             {
                 break;
             }
-            *stop = Reading::parse(&self.cx, connection, bytes, &[], at, (spans, items));
-            if items.len() == begun {
+            *stop = Reading::parse(&self.cx, connection, bytes, &[], at, requests);
+            if requests.items.len() == begun {
                 break;
             }
         }

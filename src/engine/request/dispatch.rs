@@ -1,4 +1,6 @@
-//! The run stage for one request: admits it, and then runs it on the home shard or adds it to the connection's batch.
+//! The run stage for one request: admits it, and then runs it on a shard or adds it to the connection's batch.
+//!
+//! A command with one key, such as GET or SET, takes the short way through `route`. All other commands take `dispatch_wide`.
 
 use std::cell::OnceCell;
 
@@ -17,16 +19,23 @@ use crate::request::parse::{Found, Item, resolve_command};
 use crate::request::pipeline::Disposition;
 use crate::request::plan::{Plan, needs_home_shard};
 
-/// The plan of a request, and what the request needs if that plan is sequential.
-type Planned<'a> = (&'a Plan, Option<&'a OnceCell<Need>>);
+/// What the plan stage has decided for one request.
+#[derive(Clone, Copy)]
+pub(super) struct RequestPlan<'a> {
+    /// The plan that covers the request.
+    pub plan: &'a Plan,
+    /// The slots and shards that the request uses. This is only meaningful if the plan is sequential.
+    pub need: Option<&'a OnceCell<Need>>,
+}
 
 impl Core {
-    /// Runs one request, or sends it to the core that can. `args` are its [`Item::hashed_args`].
+    /// Looks up the command of a request and admits it. Then runs it, or adds it to the connection's batch. `args` must be the request's
+    /// [`Item::hashed_args`].
     #[inline]
     pub(super) fn dispatch(
         &mut self,
         connection: &mut Connection,
-        planned: Planned<'_>,
+        planned: RequestPlan<'_>,
         args: &mut Args<'_>,
         item: &Item,
     ) -> Disposition {
@@ -44,32 +53,35 @@ impl Core {
         };
         let command = found.command;
         let previous = connection.client.last_command.replace(command);
-        let is_alone = planned.0.order() == Order::Alone;
-        let disposition = match self.admit(connection, found, args, previous, is_alone) {
-            Ok(muted) => {
+        let runs_inline = planned.plan.order() == Order::Alone;
+        let disposition = match self.admit(connection, found, args, previous, runs_inline) {
+            Ok(is_muted) => {
                 self.cx.count_requests(connection, 1);
                 if self.cx.journal_gates.is_on {
+                    // With `appendfsync always`, the reply will wait until the writes that it may reveal are durable.
                     self.cx
                         .describe_reply(&mut connection.exposure, command, args, found.slot);
                 }
                 connection.has_written |= command.spec.flags.any(Flags::CHANGES);
                 if let Run::Shard(handler) = command.spec.run {
-                    args.caller.borrows = !muted;
-                    args.caller.waits = !muted;
-                    self.route(connection, planned.0, found, handler, args, muted)
+                    args.caller.borrows = !is_muted;
+                    args.caller.waits = !is_muted;
+                    self.route(connection, planned.plan, found, handler, args, is_muted)
                 } else {
                     self.dispatch_wide(connection, planned, command, args, item.end)
                 }
             }
             Err(disposition) => disposition,
         };
-        if matches!(disposition, Disposition::Wait | Disposition::Yield) {
-            connection.client.last_command = previous; // the request will come again
+        if disposition.is_postponed() {
+            // The request will be dispatched again, and must then see the same previous command.
+            connection.client.last_command = previous;
         }
         disposition
     }
 
-    /// Runs a command with one key here, or adds it to the connection's batch.
+    /// Runs a command with one key on the home shard or on a borrowed shard, or adds it to the connection's batch. `is_muted` says that
+    /// CLIENT REPLY suppresses its reply.
     #[inline]
     fn route(
         &mut self,
@@ -78,12 +90,15 @@ impl Core {
         found: Found,
         handler: ShardFn,
         args: &Args<'_>,
-        muted: bool,
+        is_muted: bool,
     ) -> Disposition {
-        let (command, is_alone) = (found.command, plan.order() == Order::Alone);
+        let command = found.command;
+        let runs_inline = plan.order() == Order::Alone;
         let owner = shard_of(found.slot, self.cx.shards);
+
+        // Take the home shard or borrow a parked one. If neither applies, the request joins the batch and runs later.
         let mut shard =
-            if is_alone && owner == self.cx.index && !self.cx.crosses_link(command, || *args) {
+            if runs_inline && owner == self.cx.index && !self.cx.crosses_link(command, || *args) {
                 let Some(shard) = self.cx.shard.take() else {
                     return Disposition::Wait;
                 };
@@ -94,8 +109,8 @@ impl Core {
                 held.remove(0)
             } else {
                 self.exchange
-                    .add_request(&self.cx, connection, plan, owner, (command, args));
-                return if is_alone {
+                    .add_request(&self.cx, connection, plan, owner, command, args);
+                return if runs_inline {
                     Disposition::Stop
                 } else {
                     Disposition::Next
@@ -106,40 +121,48 @@ impl Core {
             "blocked clients are served before another request runs"
         );
         if command.spec.flags.any(Flags::CHANGES) {
+            // The connection's later requests for other shards must not be logged before this write.
             let round = self.cx.round.number();
             connection.unlogged.note(round, shard.uncommitted);
         }
+
+        // Run the handler, which writes its reply directly into the connection's output buffer.
         let out = connection.output.buffer();
         let start = out.len();
         prefetch_spare(out, 192);
         self.execute(&mut shard, command, handler, args, out);
         let is_long = self.long.started.is_some();
         if is_long {
+            // The handler has passed its work to a worker thread. The connection waits for the result in a batch.
             self.long.batch_long_command(
                 &self.cx,
                 &mut self.exchange,
                 connection,
                 owner,
-                (command, args),
+                command,
+                args,
             );
         } else {
             if !shard.shared_strings.is_empty() {
+                // Long strings are sent from the memory of their keys instead of being copied into the buffer.
                 connection.output.insert(&mut shard.shared_strings);
             }
-            if muted {
+            if is_muted {
                 connection.end_reply(start);
             } else {
                 connection.output.close_reply();
             }
         }
-        match is_alone {
-            true => self.restore_home(shard),
-            false => {
-                let mut held = vec![shard];
-                self.unblock_held(&mut held);
-                self.release_shards(held);
-                connection.barrier = self.cx.links.barrier(); // it may have seen newer transactions there
-            }
+
+        // Give the shard back. Both ways first serve the clients that were blocked on a key which the command has changed.
+        if runs_inline {
+            self.restore_home(shard);
+        } else {
+            let mut held = vec![shard];
+            self.unblock_held(&mut held);
+            self.release_shards(held);
+            // The request may have seen newer transactions on the borrowed shard, so later requests must run after those too.
+            connection.barrier = self.cx.links.barrier();
         }
         if is_long {
             Disposition::Stop
@@ -148,19 +171,21 @@ impl Core {
         }
     }
 
-    /// Runs a command that is not for a single key.
+    /// Runs a command that has no key or several keys, or adds it to the connection's batch. `end` is the offset in the input at which the
+    /// request ends.
     #[inline(never)]
     fn dispatch_wide(
         &mut self,
         connection: &mut Connection,
-        (plan, need): Planned<'_>,
+        planned: RequestPlan<'_>,
         command: &'static Registered,
         args: &Args<'_>,
         end: u32,
     ) -> Disposition {
+        let RequestPlan { plan, need } = planned;
         let is_batched = plan.order() != Order::Alone;
         if !is_batched && self.cx.shard.is_none() {
-            // Of the commands that a busy or loading server runs, those about clients need no shard.
+            // This core does not hold its shard. A busy or loading server still runs the commands that concern only clients.
             let waits = match command.spec.run {
                 Run::Client(_) if self.cx.refuses_most() => false,
                 _ => self.cx.refuses_most() || needs_home_shard(&self.cx, command, args),
@@ -179,10 +204,11 @@ impl Core {
         if is_batched {
             let owners = need
                 .and_then(OnceCell::get)
-                .map_or(&[][..], |it| &it.owners);
-            self.add_to_batch(connection, (plan, owners), command, args);
+                .map_or(&[][..], |need| &need.owners);
+            self.add_to_batch(connection, plan, owners, command, args);
             return Disposition::Next;
         }
+        // A command that has a lot to delete waits in the input while the deletion proceeds incrementally.
         if command.is_global()
             && let Some(disposition) =
                 self.defer_large_drop(connection, command, args)

@@ -167,7 +167,8 @@ impl LongCommands {
         exchange: &mut Exchange,
         connection: &mut Connection,
         shard: usize,
-        (command, args): (&Registered, &Args<'_>),
+        command: &Registered,
+        args: &Args<'_>,
     ) {
         let long = self.started.take().expect("the command is long");
         let mut batch = exchange.new_batch(cx, connection, false);

@@ -1,6 +1,8 @@
 //! A request on its way through a core.
 //!
 //! - `pipeline.rs`: the stages of a request, in order. Start here
+//! - `cursor.rs`: the progress through a connection's input, and the bookkeeping around it
+//! - `throttle.rs`, `rewind.rs`, `push_order.rs`: the steps that interrupt those stages for backpressure, rewinding and pushes
 //! - `input.rs`: keeps and limits input that has to wait; `long_input.rs` receives long arguments
 //! - `parse.rs`: parses requests and prefetches their keys
 //! - `preload.rs`: reads their values from the disk tier
@@ -26,6 +28,7 @@ pub(crate) mod batch;
 pub(crate) mod busy;
 mod checks;
 mod combined;
+mod cursor;
 mod dependent;
 mod dispatch;
 pub(crate) mod exchange;
@@ -42,11 +45,14 @@ pub(crate) mod pause;
 pub(crate) mod pipeline;
 pub(crate) mod plan;
 pub(crate) mod preload;
+mod push_order;
 pub(crate) mod query;
 mod refuse;
 mod removals;
 pub(crate) mod reply_limit;
+mod rewind;
 mod stream;
 pub(crate) mod suspend;
+mod throttle;
 mod wide;
 pub(crate) mod window;

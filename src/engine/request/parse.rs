@@ -21,7 +21,7 @@ use slotwise_store::keyspace::{Hint, Keyspace};
 
 use crate::cluster::restore::HEAVY;
 use crate::context::Context;
-use crate::request::pipeline::Requests;
+use crate::request::cursor::Requests;
 use crate::request::removals::Removals;
 use crate::request::stream::TRANSACTION_REQUESTS_MAX;
 
@@ -230,8 +230,9 @@ impl Reading {
         bytes: &[u8],
         apart: &[Text],
         from: usize,
-        (spans, items): (&mut Vec<Span>, &mut Vec<Item>),
+        requests: &mut Requests,
     ) -> Stop {
+        let Requests { spans, items, .. } = requests;
         let limits = Limits {
             bulk_max: match connection.client.primary {
                 true => u64::MAX,

@@ -1,152 +1,105 @@
-//! The stages of a request, in order.
+//! A request's way in: the stages from received bytes to a reply in the connection's output buffer.
 //!
-//! | Stage | Function | Result |
-//! |---|---|---|
-//! | parse | `Reading::parse` | up to 32 requests, and where parsing stopped |
-//! | preload | `Core::preload`, only with cold values | their values are in memory |
-//! | plan | `Core::plan` | a [`Plan`] for the first of them |
-//! | run | `Core::dispatch`, for each request | a [`Disposition`]; the request has run on the home shard, or has joined the batch |
-//! | | `Core::launch_batch` | the batch joins a group, which takes the forward, split or exclusive path |
-//! | commit | `Core::log_changes`, `Core::finish_batch` | its writes are in the logs of all its shards |
-//! | reply | `Core::send_replies` | one send for each connection |
+//! | Stage | Called by | Function | Result |
+//! |---|---|---|---|
+//! | 1. parse | `parse_and_run` | `Reading::parse` | up to 32 requests, and the reason why parsing stopped |
+//! | 2. preload | `run_requests` | `Core::preload_values` | the values that were on the disk tier are in memory |
+//! | 3. plan | `run_requests` | `Core::plan` | a [`Plan`] that says how the first of these requests run |
+//! | 4. run | `run_plan` | `Core::dispatch` | each request has run on a shard, or has joined the connection's batch |
+//! | 5. launch | `run_input` | `Core::launch_batch` | the batch joins a group, which takes the forward, split or exclusive path |
+//!
+//! [`Core::run_input`] is the entry point, and the functions below it follow in the order in which they call each other. At the end
+//! of the event-loop iteration, the writes are logged and the replies are sent. `engine/output/mod.rs` explains that second half,
+//! and follows a GET and a durable SET through both halves.
+//!
+//! Three concerns interrupt the stages. Each has its own file, and none affects an ordinary request on an unloaded server:
+//!
+//! - `throttle.rs`: requests wait while memory, replication or a snapshot applies backpressure.
+//! - `rewind.rs`: requests that were parsed or batched too early return to the input.
+//! - `push_order.rs`: the requests of a subscriber or a tracking client wait for the pushes that must precede their replies.
 //!
 //! A request that cannot begin stays in the connection's input, and passes all stages again when the connection resumes.
 
-use std::cell::OnceCell;
-
-use crate::net::{Awaited, Connection, LongInput};
-use slotwise_dispatch::spec::{Flags, Run};
+use crate::net::Connection;
+use slotwise_dispatch::spec::Run;
 use slotwise_dispatch::table::Registered;
-use slotwise_foundation::resp::request::{Args, Caller, Span};
+use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, parser};
-use slotwise_foundation::structures::entry::Text;
-use slotwise_shard::observe::{ExclusiveCause, Path};
-use slotwise_shard::transaction::plan::{Need, Order};
+use slotwise_shard::transaction::plan::Order;
 
-use crate::clients::Clients;
 use crate::context::Context;
 use crate::core::Core;
-use crate::request::backpressure::{hold, hold_inline, reserve_replies};
-use crate::request::dependent::range_at;
-use crate::request::parse::{Item, Reading, Stop};
+use crate::request::cursor::{Cursor, Requests};
+use crate::request::dispatch::RequestPlan;
+use crate::request::parse::{Reading, Stop};
 use crate::request::plan::Plan;
+use crate::request::rewind::{keep_rewindable_input, mark_rewind_point, rewind_parser};
+use crate::request::throttle::{RequestThrottle, throttle_plan};
 
-/// The most requests of a batch after one that may block. If it does, planning them was wasted.
-const REWIND_MAX: u32 = 128;
-
-/// What follows a request.
+/// What has become of a request, and therefore whether the connection's next request may begin.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disposition {
-    /// The next request can run.
+    /// The request has run or has joined the batch. The next request may begin.
     Next,
-    /// The request was refused, so the plan for the next ones may no longer hold.
+    /// The request was answered with an error instead of running, so the plan for the following requests may no longer be valid.
     Refused,
-    /// The request has begun, and the next one must wait for it.
+    /// The request has begun, and the next request must wait until it has finished.
     Stop,
-    /// The request did not run. The end of what it waits for resumes the connection.
+    /// The request has not begun. The event that it waits for will resume the connection.
     Wait,
-    /// The request did not run, and is tried again after the other connections.
+    /// The request has not begun. It is tried again after the other connections have been served.
     Yield,
 }
 
-/// Requests that were parsed together. The vectors are reused.
-#[derive(Default)]
-pub(super) struct Requests {
-    pub spans: Vec<Span>,
-    pub items: Vec<Item>,
-    /// What each request of the current plan needs, as far as the planner has asked.
-    needs: Vec<OnceCell<Need>>,
+impl Disposition {
+    /// Whether the request has not begun, and therefore stays in the input to be parsed again.
+    #[inline(always)]
+    pub fn is_postponed(self) -> bool {
+        matches!(self, Disposition::Wait | Disposition::Yield)
+    }
 }
 
-/// The progress through one connection's input.
-pub(super) struct Cursor {
-    /// The bytes and the number of the requests that have begun.
-    bytes: usize,
-    requests: usize,
-    /// The sum of their weights.
-    pub weight: usize,
-    /// How many more may begin in this event-loop iteration.
-    pub budget: u32,
-    /// The long arguments of the first request, until it has begun.
-    long: Option<Box<LongInput>>,
-    /// The client as of the next request of the running plan.
-    caller: Caller,
-}
-
-impl Cursor {
-    #[inline]
-    fn long_arguments(&self) -> &[Text] {
-        self.long.as_ref().map_or(&[], |long| long.arguments())
-    }
-
-    #[inline]
-    pub fn advance(&mut self, items: &[Item]) {
-        let mut weight = 0;
-        for item in items {
-            weight += item.command.map_or(1, |it| u32::from(it.weight));
-        }
-        self.bytes = items.last().map_or(self.bytes, |it| it.end as usize);
-        self.requests += items.len();
-        self.budget = self.budget.saturating_sub(weight);
-        self.weight += weight as usize;
-    }
+/// The parsed requests that have not begun yet.
+struct RemainingRequests<'a> {
+    /// The input from which the requests were parsed.
+    bytes: &'a [u8],
+    /// All requests that were parsed together, including those that have begun.
+    parsed: &'a Requests,
+    /// The index in `parsed` of the first request that has not begun.
+    first: usize,
 }
 
 impl Core {
-    /// Runs the requests in `bytes` until none is left or one has to wait. Returns the number of bytes used, and why it stopped.
+    /// Runs the requests in `bytes` until none is left or one has to wait. Returns the number of bytes that were consumed, and the
+    /// reason for stopping. The caller keeps the remaining bytes for later.
     pub(super) fn run_input(
         &mut self,
         connection: &mut Connection,
         bytes: &[u8],
     ) -> (usize, Disposition) {
-        let mut cursor = Cursor {
-            bytes: 0,
-            requests: 0,
-            weight: 0,
-            budget: self.cx.request_budget(connection),
-            long: connection.long.take_if(|long| !long.is_coming()),
-            caller: Caller::default(),
-        };
-        (connection.needs, connection.needs_shard) = (0, false);
-        self.memory.forget_freed(&self.cx);
-        // A reply also acknowledges earlier writes that had none.
-        self.cx.round.depend_on_commit(connection.unlogged.commit);
-        connection
-            .output
-            .take_spare_buffer(self.clients.connections.spare_buffers());
-        let (outer, begun) = (self.cx.dependency.take(), self.cx.clock.last());
+        let mut cursor = self.begin_input(connection);
+
+        // Stages 1 to 4, for up to 32 requests at a time.
         let mut requests = std::mem::take(&mut self.reading.requests);
         let mut disposition = Disposition::Next;
         while disposition == Disposition::Next {
             disposition = self.parse_and_run(connection, bytes, &mut requests, &mut cursor);
         }
         self.reading.requests = requests;
-        connection.timing.execution += self.cx.clock.last().saturating_sub(begun);
-        connection
-            .dependency
-            .merge(self.cx.dependency.replace(outer));
-        if cursor.long.is_some() {
-            connection.long = cursor.long;
-        }
-        for checked in [&mut connection.ordered_input, &mut connection.drained_input] {
-            *checked = bytes.len().min(*checked).saturating_sub(cursor.bytes);
-        }
-        self.exchange.add_credit();
-        self.exchange.begun += cursor.weight;
-        self.reading
-            .count_unbatched(&self.cx, connection, cursor.requests);
-        if let Some(batch) = &mut connection.batch {
-            batch.rewind.keep(&bytes[..cursor.bytes]);
-            (batch.bytes, batch.weight) = (cursor.bytes, cursor.weight);
-        }
+
+        let used_bytes = cursor.bytes;
+        self.finish_input(connection, bytes, cursor);
+        keep_rewindable_input(connection, &bytes[..used_bytes]);
+
+        // Stage 5: launch the requests that have joined the batch, if there are any.
         self.launch_batch(connection);
-        connection
-            .output
-            .return_spare_buffer(self.clients.connections.spare_buffers());
-        (cursor.bytes, disposition)
+
+        let spare_buffers = self.clients.connections.spare_buffers();
+        connection.output.return_spare_buffer(spare_buffers);
+        (used_bytes, disposition)
     }
 
-    /// Parses the next requests and runs them.
+    /// Parses the next requests of the input, and runs them.
     #[inline]
     fn parse_and_run(
         &mut self,
@@ -155,53 +108,34 @@ impl Core {
         requests: &mut Requests,
         cursor: &mut Cursor,
     ) -> Disposition {
-        let Requests { spans, items, .. } = requests;
-        spans.clear();
-        items.clear();
-        let (cx, long) = (&self.cx, cursor.long_arguments());
-        let mut stop = Reading::parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
+        // Stage 1: parse.
+        requests.clear();
+        let long = cursor.long_arguments();
+        let mut stop = Reading::parse(&self.cx, connection, bytes, long, cursor.bytes, requests);
+
+        // On a replica, a transaction from the primary's replication stream joins the batch directly, without a plan.
         if connection.client.primary
             && let Some(disposition) =
-                self.batch_stream(connection, bytes, (spans, items, &mut stop), cursor)
+                self.batch_stream(connection, bytes, requests, &mut stop, cursor)
         {
             return disposition;
         }
-        let mut combined = 0;
-        if items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none() {
-            let most = cursor.budget as usize;
-            combined = self.begin_combined(connection, bytes, (spans, items, &mut stop), most);
-            cursor.advance(&items[..combined]);
-        }
-        let disposition = match combined {
-            0 => self.run_requests(connection, bytes, requests, cursor),
-            _ => Disposition::Stop,
+
+        // Stages 2 to 4.
+        let disposition = if self.try_combining(connection, bytes, requests, &mut stop, cursor) {
+            Disposition::Stop
+        } else {
+            self.run_requests(connection, bytes, requests, cursor)
         };
         if disposition != Disposition::Next {
             rewind_parser(connection, requests, cursor, &stop);
             return disposition;
         }
-        match stop {
-            Stop::More(at) => {
-                cursor.bytes = at;
-                Disposition::Next
-            }
-            Stop::Used(at, missing) => {
-                (cursor.bytes, connection.needs) = (at, bytes.len() - at + missing);
-                Disposition::Wait
-            }
-            // The replies of the batch come first. Then the same bytes are parsed again.
-            Stop::Failed(_) | Stop::Quoted(_) if connection.batch.is_some() => {
-                connection.parser.restart();
-                Disposition::Wait
-            }
-            Stop::Failed(text) => self
-                .clients
-                .fail_protocol(&self.cx, connection, bytes, cursor, &text),
-            Stop::Quoted(at) => self.run_quoted(connection, (bytes, at), cursor),
-        }
+        self.handle_parser_stop(connection, bytes, stop, cursor)
     }
 
-    /// Plans and runs parsed requests.
+    /// Preloads, plans and runs requests that were parsed together. A plan may cover only some of them, so planning and running
+    /// alternate until all requests have begun or one has to wait.
     fn run_requests(
         &mut self,
         connection: &mut Connection,
@@ -209,310 +143,350 @@ impl Core {
         requests: &mut Requests,
         cursor: &mut Cursor,
     ) -> Disposition {
-        if self.tiering.is_on {
-            let all = Args::new(bytes, &requests.spans, connection.client.caller());
-            if let Some(disposition) = self.preloads.preload(
-                &mut self.cx,
-                &mut self.clients,
-                connection,
-                &all.with_apart(cursor.long_arguments()),
-                &requests.items,
-            ) {
-                return disposition;
-            }
+        // Stage 2: preload.
+        if let Some(disposition) = self.preload_values(connection, bytes, requests, cursor) {
+            return disposition;
         }
-        let (first, mut begun, mut disposition) = (cursor.requests, 0, Disposition::Next);
+
+        let begun_earlier = cursor.requests;
+        let mut begun = 0;
+        let mut disposition = Disposition::Next;
         while disposition == Disposition::Next && begun < requests.items.len() {
             let items = &requests.items[begun..];
-            if connection.client.subscribed
-                && self
-                    .clients
-                    .awaits_messages(&mut self.cx, connection, items)
-            {
+            if self.awaits_earlier_messages(connection, items) {
                 return Disposition::Wait;
             }
-            let all = Args::new(bytes, &requests.spans, connection.client.caller());
-            let all = all.with_apart(cursor.long.as_ref().map_or(&[], |long| long.arguments()));
-            let plan = self.plan(
-                connection,
-                (&all, items),
-                &mut requests.needs,
-                cursor.requests == 0,
-            );
+
+            // Stage 3: plan.
+            let long = cursor.long.as_ref();
+            let all_args = Args::new(bytes, &requests.spans, connection.client.caller())
+                .with_apart(long.map_or(&[], |long| long.arguments()));
+            let is_first = cursor.requests == 0;
+            let plan = self.plan(connection, &all_args, items, &mut requests.needs, is_first);
             let plan = plan.and_then(|plan| {
-                if plan.order() != Order::Alone && !connection.client.primary {
-                    let planned = begun..begun + plan.count();
-                    let count =
-                        reserve_replies(&mut self.cx, connection, &requests.items, planned)?;
-                    if count < plan.count() {
-                        cursor.budget = cursor.budget.min(count as u32);
-                    }
-                } else if begun == 0 && self.cx.has_backpressure() {
-                    hold_inline(&mut self.cx, connection, items).map_or(Ok(()), Err)?;
-                }
+                let budget = &mut cursor.budget;
+                throttle_plan(
+                    &mut self.cx,
+                    connection,
+                    &plan,
+                    &requests.items,
+                    begun,
+                    budget,
+                )?;
                 Ok(plan)
             });
+
+            // Stage 4: run.
             disposition = match plan {
                 Ok(plan @ Plan::Admitted(_))
-                    if cursor.long.is_none()
-                        && connection.pacing.grant.is_none()
-                        && connection.output.blocks() == 0
-                        && items.len() <= cursor.budget as usize =>
+                    if may_join_at_once(connection, cursor, items.len()) =>
                 {
                     self.exchange
-                        .add_admitted(&self.cx, connection, &plan, &all, items);
+                        .add_admitted(&self.cx, connection, &plan, &all_args, items);
                     cursor.advance(items);
                     Disposition::Next
                 }
                 Ok(plan) => {
                     if begun == 0 && items.len() > 1 && plan.order() == Order::Alone {
-                        self.reading.prefetch_parsed(&self.cx, &all, items);
+                        self.reading.prefetch_parsed(&self.cx, &all_args, items);
                     }
-                    self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
+                    let remaining = RemainingRequests {
+                        bytes,
+                        parsed: requests,
+                        first: begun,
+                    };
+                    self.run_plan(connection, &plan, remaining, cursor)
                 }
                 Err(disposition) => disposition,
             };
-            begun = cursor.requests - first;
+            begun = cursor.requests - begun_earlier;
         }
-        if !self.popular.pass(begun as u32) {
-            // A primary's stream says nothing about clients of this server.
-            let (Requests { spans, items, .. }, is_client) =
-                (&*requests, !connection.client.primary);
-            let key_of = |at: usize| items[at].key(bytes, spans).filter(|_| is_client);
-            self.popular.note_keys(begun, key_of);
-        }
+        self.sample_popular_keys(connection, bytes, requests, begun);
         disposition
     }
 
-    /// Runs the requests of a plan, which begin at index `first`.
+    /// Stage 4: runs the requests that a plan covers, one at a time.
     #[inline(never)]
     fn run_plan(
         &mut self,
         connection: &mut Connection,
         plan: &Plan,
-        (bytes, requests, first): (&[u8], &Requests, usize),
+        remaining: RemainingRequests<'_>,
         cursor: &mut Cursor,
     ) -> Disposition {
-        let is_alone = plan.order() == Order::Alone;
-        let (items, mut searched) = (&requests.items, 0);
-        let is_throttled = items.len() > 1 && self.throttles_writes();
+        let RemainingRequests {
+            bytes,
+            parsed,
+            first,
+        } = remaining;
+        let runs_inline = plan.order() == Order::Alone;
+        let mut throttle = RequestThrottle::new(self, &parsed.items);
         cursor.caller = connection.client.caller();
-        for (index, item) in items[first..][..plan.count()].iter().enumerate() {
+
+        for (index, item) in parsed.items[first..][..plan.count()].iter().enumerate() {
+            // Check that the request may begin.
             if cursor.budget == 0 {
                 return Disposition::Yield;
             }
-            // Requests in a batch get their time when they run. A stopped clock would cost a lock for each of them here.
-            if index == 0 || is_alone {
+            // A batched request gets its time when its fragment runs. Refreshing the clock for each one here would be wasted, and
+            // would take a lock each time while a queued transaction has stopped the shard's clock.
+            if index == 0 || runs_inline {
                 self.cx.refresh_clock();
             }
             let may_change_client = !(item.is_simple() && connection.client.is_plain());
-            let all = Args::new(bytes, &requests.spans, cursor.caller);
-            let all = all.with_apart(cursor.long_arguments());
-            if (is_throttled || self.cx.has_backpressure())
-                && let Some(range) = range_at(items, first + index, &mut searched)
-                && let Some(disposition) = self
-                    .await_throttles(connection, &all, &range[1..])
-                    .or_else(|| hold(&mut self.cx, connection, &all, range))
+            let all_args = Args::new(bytes, &parsed.spans, cursor.caller);
+            let all_args = all_args.with_apart(cursor.long_arguments());
+            if let Some(disposition) =
+                throttle.check(self, connection, &all_args, &parsed.items, first + index)
             {
-                connection.needs_shard = self.cx.shard.is_none();
-                return disposition;
+                return postpone(&self.cx, connection, disposition);
             }
-            let args = &mut item.hashed_args(&all);
-            let pushed_bytes = self.cx.allowance.pushed_bytes;
-            let disposition =
-                self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
-            if matches!(disposition, Disposition::Wait | Disposition::Yield) {
-                connection.needs_shard = self.cx.shard.is_none();
-                return disposition;
+
+            // Run the request, or add it to the batch.
+            let args = &mut item.hashed_args(&all_args);
+            let pushed_bytes_before = self.cx.allowance.pushed_bytes;
+            let request_plan = RequestPlan {
+                plan,
+                need: parsed.needs.get(index),
+            };
+            let disposition = self.dispatch(connection, request_plan, args, item);
+            if disposition.is_postponed() {
+                return postpone(&self.cx, connection, disposition);
             }
+
+            // The request has begun, so account for it.
             cursor.advance(std::slice::from_ref(item));
-            connection.pacing.pushed_bytes += self.cx.allowance.pushed_bytes - pushed_bytes;
+            connection.pacing.pushed_bytes += self.cx.allowance.pushed_bytes - pushed_bytes_before;
             if may_change_client {
                 cursor.caller = connection.client.caller();
             }
             if index == 0 || may_change_client {
-                end_waits(&mut self.cx, connection, cursor);
+                release_waiting_memory(&mut self.cx, connection, cursor);
             }
-            let mut yields = false;
-            match &mut connection.batch {
-                Some(batch) => {
-                    batch.requests += 1;
-                    if batch.order >= Order::Blocking
-                        && item
-                            .command
-                            .is_some_and(|it| it.spec.flags.has(Flags::BLOCKING))
-                    {
-                        let requests = batch.fragment_for(0).requests.len();
-                        batch
-                            .rewind
-                            .mark(requests, connection.commands, cursor.bytes);
-                        cursor.budget = cursor.budget.min(REWIND_MAX);
-                    }
-                }
-                None => {
-                    yields = disposition == Disposition::Next
-                        && !self.clients.may_continue(&mut self.cx, connection)
-                }
-            }
+
+            // Decide whether the next request may follow.
+            let must_yield = if let Some(batch) = &mut connection.batch {
+                batch.requests += 1;
+                mark_rewind_point(batch, item, connection.commands, cursor);
+                false
+            } else {
+                disposition == Disposition::Next
+                    && (is_clock_stopped_after_script(&mut self.cx, connection)
+                        || !self.clients.deliver_own_pushes(&mut self.cx, connection))
+            };
             if connection.output.blocks() > 0 {
                 self.clients.limit_replies(&mut self.cx, connection);
             }
-            match disposition {
-                _ if !connection.state.is_open() => return Disposition::Stop,
-                _ if yields => return Disposition::Yield,
-                Disposition::Stop => return disposition,
-                Disposition::Refused if !is_alone => break, // the plan has assumed that a MULTI or EXEC succeeds
-                _ => {}
+            if !connection.state.is_open() {
+                return Disposition::Stop;
+            }
+            if must_yield {
+                return Disposition::Yield;
+            }
+            if disposition == Disposition::Stop {
+                return Disposition::Stop;
+            }
+            if disposition == Disposition::Refused && !runs_inline {
+                // The plan assumed that each MULTI and EXEC succeeds, so the remaining requests need a new plan.
+                break;
             }
         }
-        match plan.order() == Order::Last && connection.batch.is_some() {
-            true => Disposition::Stop,
-            false => Disposition::Next,
+
+        // A batch with the order `Last` must finish before any later request is admitted.
+        if plan.order() == Order::Last && connection.batch.is_some() {
+            Disposition::Stop
+        } else {
+            Disposition::Next
         }
     }
 
-    /// Runs the inline request with quotes that begins at offset `at`.
+    /// Stage 2: starts to read the values that the requests need from the disk tier. Returns `None` if the requests can go on to
+    /// be planned, which is always the case without tiering.
+    #[inline(always)]
+    fn preload_values(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+        requests: &Requests,
+        cursor: &Cursor,
+    ) -> Option<Disposition> {
+        if !self.tiering.is_on {
+            return None;
+        }
+        let all_args = Args::new(bytes, &requests.spans, connection.client.caller());
+        self.preloads.preload(
+            &mut self.cx,
+            &mut self.clients,
+            connection,
+            &all_args.with_apart(cursor.long_arguments()),
+            &requests.items,
+        )
+    }
+
+    /// Combines consecutive requests such as CLUSTER SETSLOT or CLIENT LIST into one question to the other cores (`combined.rs`).
+    /// Returns true if it has done so, in which case the connection waits for the answer.
+    #[inline(always)]
+    fn try_combining(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+        requests: &mut Requests,
+        stop: &mut Stop,
+        cursor: &mut Cursor,
+    ) -> bool {
+        let items = &requests.items;
+        let is_candidate = items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none();
+        if !is_candidate {
+            return false;
+        }
+        let budget = cursor.budget as usize;
+        let combined = self.begin_combined(connection, bytes, requests, stop, budget);
+        cursor.advance(&requests.items[..combined]);
+        combined > 0
+    }
+
+    /// Acts on the reason why the parser stopped, after all requests before that point have begun.
+    #[inline(always)]
+    fn handle_parser_stop(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+        stop: Stop,
+        cursor: &mut Cursor,
+    ) -> Disposition {
+        match stop {
+            Stop::More(offset) => {
+                cursor.bytes = offset;
+                Disposition::Next
+            }
+            Stop::Used(offset, missing_bytes) => {
+                cursor.bytes = offset;
+                connection.needs = bytes.len() - offset + missing_bytes;
+                Disposition::Wait
+            }
+            // The replies to the batch must come first. When the batch has finished, the same bytes are parsed again.
+            Stop::Failed(_) | Stop::Quoted(_) if connection.batch.is_some() => {
+                connection.parser.restart();
+                Disposition::Wait
+            }
+            Stop::Failed(text) => self.fail_protocol(connection, bytes, cursor, &text),
+            Stop::Quoted(offset) => self.run_quoted(connection, bytes, offset, cursor),
+        }
+    }
+
+    /// Runs a request in the inline protocol that contains quotes, and begins at `offset`. Its arguments cannot be used in place,
+    /// so it is first converted to an unquoted copy.
     #[cold]
     fn run_quoted(
         &mut self,
         connection: &mut Connection,
-        (bytes, at): (&[u8], usize),
+        bytes: &[u8],
+        offset: usize,
         cursor: &mut Cursor,
     ) -> Disposition {
-        let (request, length) = match parser::unquoted(&bytes[at..]) {
+        let (request, length) = match parser::unquoted(&bytes[offset..]) {
             Ok(unquoted) => unquoted,
-            Err(text) => {
-                return self
-                    .clients
-                    .fail_protocol(&self.cx, connection, bytes, cursor, &text);
-            }
+            Err(text) => return self.fail_protocol(connection, bytes, cursor, &text),
         };
         let mut requests = Requests::default();
-        let parsed = (&mut requests.spans, &mut requests.items);
-        Reading::parse(&self.cx, connection, &request, &[], 0, parsed);
+        Reading::parse(&self.cx, connection, &request, &[], 0, &mut requests);
         match requests.items.first_mut() {
-            Some(item) => item.end = (at + length) as u32, // an offset in the received bytes, not in the converted request
-            None => cursor.bytes = at + length,
+            // The cursor advances through the received bytes, so the end must be an offset in those and not in the copy.
+            Some(item) => item.end = (offset + length) as u32,
+            None => cursor.bytes = offset + length,
         }
         self.run_requests(connection, &request, &mut requests, cursor)
     }
-}
 
-/// Releases what a request has gathered while it waited to begin.
-#[inline]
-fn end_waits(cx: &mut Context, connection: &mut Connection, cursor: &mut Cursor) {
-    let (pacing, is_in_multi) = (&mut connection.pacing, connection.client.multi.is_some());
-    if pacing.decoded.get() != 0 {
-        // The value is left if its RESTORE was refused.
-        (connection.restoring, pacing.decoded) = Default::default();
-    }
-    // The grant for a transaction lasts until its EXEC.
-    if let Some(grant) = pacing.grant.take_if(|_| !is_in_multi) {
-        pacing.reserved.add(grant.get());
-    }
-    if cursor.long.is_some()
-        && let Some(long) = cursor.long.take()
-    {
-        cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
-    }
-}
-
-/// Makes the parser begin again with the first request that has not begun.
-fn rewind_parser(connection: &mut Connection, requests: &Requests, cursor: &Cursor, stop: &Stop) {
-    if let (Some(_), Some(first)) = (&cursor.long, requests.items.first()) {
-        let request = &requests.spans[..first.spans_to as usize];
-        connection.parser.put_back(first.end as usize, request);
-    } else if !matches!(stop, Stop::Used(at, _) if *at == cursor.bytes) {
-        connection.parser.restart();
-    }
-}
-
-impl Clients {
-    /// Called after a request that has run here. False if the next one has to wait for the next turn: for pushes to the client itself,
-    /// or for a transaction that has stopped the shard's clock during a slow script.
-    #[inline]
-    fn may_continue(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
-        let client = &connection.client;
-        let is_script = |it: &Registered| matches!(it.spec.run, Run::Script { .. });
-        if cx.shards > 1 && client.last_command.is_some_and(is_script) {
-            cx.refresh_clock();
-            let now = cx.clock.moment();
-            if cx.scripting.was_slow() && cx.shard.as_ref().is_some_and(|it| it.time() < now) {
-                return false;
-            }
-        }
-        let may_continue = !connection.gets_pushes()
-            || connection.state.is_waiting()
-            || client.announcing
-            || self.deliver_pending(cx, connection);
-        if !may_continue {
-            self.await_own_pushes(cx, connection);
-        }
-        may_continue
-    }
-
-    /// Whether a subscriber's requests have to wait for the messages of requests that took effect before they arrived.
-    #[cold]
-    fn awaits_messages(
-        &mut self,
-        cx: &mut Context,
-        connection: &mut Connection,
-        items: &[Item],
-    ) -> bool {
-        if items[items.len() - 1].end as usize <= connection.ordered_input
-            || connection.unconfirmed > 0
-            || cx.refuses_most()
-            || items[0]
-                .command
-                .is_some_and(|it| it.changes_subscriptions())
-        {
-            return false;
-        }
-        if connection.batch.is_some() {
-            return true;
-        }
-        connection.ordered_input = usize::MAX; // all input so far
-        self.deliver_pending(cx, connection);
-        let must_wait = !self.outbox.is_current(cx);
-        if must_wait {
-            self.subscribers.confirm(connection, Vec::new());
-            connection.state.wait_for(Awaited::Confirmation);
-        }
-        must_wait
-    }
-
-    /// Answers a protocol error, and drops the rest of the input.
+    /// Replies with a protocol error, discards the rest of the input, and closes the connection once its replies are sent.
     #[cold]
     fn fail_protocol(
         &mut self,
-        cx: &Context,
         connection: &mut Connection,
         bytes: &[u8],
         cursor: &mut Cursor,
         text: &[u8],
     ) -> Disposition {
-        self.write_error(cx, connection, &ErrorReply::protocol(text));
+        self.clients
+            .write_error(&self.cx, connection, &ErrorReply::protocol(text));
         connection.state.close_after_replies();
         cursor.bytes = bytes.len();
         Disposition::Stop
     }
+
+    /// Samples the keys of the first `begun` requests for the statistics of popular keys.
+    #[inline(always)]
+    fn sample_popular_keys(
+        &mut self,
+        connection: &Connection,
+        bytes: &[u8],
+        requests: &Requests,
+        begun: usize,
+    ) {
+        if !self.popular.pass(begun as u32) {
+            // The keys in a primary's replication stream are left out, because no client of this server has asked for them.
+            let is_client = !connection.client.primary;
+            let key_of = |index: usize| {
+                let key = requests.items[index].key(bytes, &requests.spans);
+                key.filter(|_| is_client)
+            };
+            self.popular.note_keys(begun, key_of);
+        }
+    }
 }
 
-impl Reading {
-    /// Counts the paths of an input's requests, except for those in its batch.
-    #[inline]
-    fn count_unbatched(&mut self, cx: &Context, connection: &Connection, requests: usize) {
-        let batched = connection.batch.as_ref().map_or(0, |batch| batch.requests);
-        let gathered = std::mem::take(&mut self.gathered);
-        let borrowed = u64::from(std::mem::take(&mut self.has_borrowed));
-        let paths = &cx.counters().paths;
-        paths.count(Path::Forward, borrowed);
-        if gathered > 0 {
-            paths.count_exclusive(ExclusiveCause::CrossShard, gathered);
-        }
-        paths.count(
-            Path::Local,
-            (requests as u64).saturating_sub(batched + gathered + borrowed),
-        );
+/// Whether `count` requests that were admitted together can join the batch in one step. That skips `run_plan`, so it is allowed only
+/// if `run_plan` would have no memory to release, no output limit to check and no budget to enforce.
+#[inline(always)]
+fn may_join_at_once(connection: &Connection, cursor: &Cursor, count: usize) -> bool {
+    cursor.long.is_none()
+        && connection.pacing.grant.is_none()
+        && connection.output.blocks() == 0
+        && count <= cursor.budget as usize
+}
+
+/// Leaves a request in the input. If this core does not hold its shard at the moment, the request may be waiting for that, so the
+/// connection is marked to be tried again when the shard returns.
+#[inline(always)]
+fn postpone(cx: &Context, connection: &mut Connection, disposition: Disposition) -> Disposition {
+    connection.needs_shard = cx.shard.is_none();
+    disposition
+}
+
+/// Releases the memory that a request has acquired while it waited to begin: a decoded RESTORE value, a grant from the memory
+/// allowance, and long arguments.
+#[inline]
+fn release_waiting_memory(cx: &mut Context, connection: &mut Connection, cursor: &mut Cursor) {
+    let is_in_multi = connection.client.multi.is_some();
+    let pacing = &mut connection.pacing;
+    if pacing.decoded.get() != 0 {
+        // A RESTORE that was refused has not consumed its decoded value.
+        connection.restoring = None;
+        pacing.decoded = Default::default();
+    }
+    // Within MULTI, the grant is kept until EXEC has begun.
+    if let Some(grant) = pacing.grant.take_if(|_| !is_in_multi) {
+        pacing.reserved.add(grant.get());
+    }
+    // A long argument can share its memory with the value that it was stored as. Drop it before the next command changes that value.
+    if cursor.long.is_some()
+        && let Some(long) = cursor.long.take()
+    {
+        cx.free_texts(long.into_orphans());
+    }
+}
+
+/// Whether the last request was a slow script, and a queued split transaction keeps the shard's clock from advancing
+/// (`transaction/time.rs`). The connection then lets that transaction run first, so that its next request sees the time after the
+/// script.
+#[inline(always)]
+fn is_clock_stopped_after_script(cx: &mut Context, connection: &Connection) -> bool {
+    let is_script = |command: &Registered| matches!(command.spec.run, Run::Script { .. });
+    if cx.shards > 1 && connection.client.last_command.is_some_and(is_script) {
+        cx.refresh_clock();
+        let now = cx.clock.moment();
+        cx.scripting.was_slow() && cx.shard.as_ref().is_some_and(|shard| shard.time() < now)
+    } else {
+        false
     }
 }

@@ -129,7 +129,8 @@ impl Core {
     pub(super) fn plan(
         &mut self,
         connection: &mut Connection,
-        (all, items): (&Args<'_>, &[Item]),
+        all: &Args<'_>,
+        items: &[Item],
         needs: &mut Vec<OnceCell<Need>>,
         is_first: bool,
     ) -> Result<Plan, Disposition> {

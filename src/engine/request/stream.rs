@@ -9,12 +9,13 @@ use crate::net::Connection;
 use slotwise_dispatch::spec::{Behavior, Flags, Run};
 use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::base::clock::ticks;
-use slotwise_foundation::resp::request::{Args, Span};
+use slotwise_foundation::resp::request::Args;
 use slotwise_shard::transaction::plan::Order;
 
 use crate::core::{COMMANDS_MAX, Core};
+use crate::request::cursor::{Cursor, Requests};
 use crate::request::parse::{Item, LOOKAHEAD, Stop, resolve_command};
-use crate::request::pipeline::{Cursor, Disposition};
+use crate::request::pipeline::Disposition;
 use crate::request::plan::{Conditions, Plan};
 use crate::request::window::{Window, observed_flags};
 
@@ -35,9 +36,11 @@ impl Core {
         &mut self,
         connection: &mut Connection,
         bytes: &[u8],
-        (spans, items, stop): (&[Span], &mut Vec<Item>, &mut Stop),
+        requests: &mut Requests,
+        stop: &mut Stop,
         cursor: &mut Cursor,
     ) -> Option<Disposition> {
+        let Requests { spans, items, .. } = requests;
         let all = Args::new(bytes, spans, connection.client.caller());
         let (first, last) = (*items.first()?, *items.last()?);
         let is_transaction = first.command.is_some_and(|it| it.is(Behavior::Multi))
@@ -178,7 +181,7 @@ fn add_transaction(
         connection.client.last_command = Some(found.command);
         connection.commands += 1;
         core.cx.clock.restart(ticks());
-        core.add_to_batch(connection, (&plan, &[]), found.command, &args);
+        core.add_to_batch(connection, &plan, &[], found.command, &args);
         commands = rest;
     }
     let (batch, _) = core.exchange.open_batch(&core.cx, connection, &plan);

@@ -56,13 +56,9 @@ impl Core {
                 (_, owners) if owners.iter().all(|it| usize::from(*it) == cx.index) => {
                     self.run_here(connection, command, args)
                 }
-                (_, owners) => self.exchange.add_sequential(
-                    &self.cx,
-                    connection,
-                    (planned, owners),
-                    command,
-                    args,
-                ),
+                (_, owners) => self
+                    .exchange
+                    .add_sequential(&self.cx, connection, planned, owners, command, args),
             },
         }
     }
@@ -101,7 +97,8 @@ impl Core {
                 &mut self.exchange,
                 connection,
                 shard.index,
-                (command, args),
+                command,
+                args,
             );
         } else {
             if !shard.shared_strings.is_empty() {

@@ -205,8 +205,8 @@ impl Core {
         }
         let multi = multi.expect("an EXEC without MULTI was refused");
         let watching = connection.client.watching.take();
-        if let Some(planned) = batched {
-            self.add_exec(connection, planned, &multi.queue, watching);
+        if let Some((plan, owners)) = batched {
+            self.add_exec(connection, plan, owners, &multi.queue, watching);
             return self
                 .command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);

@@ -133,7 +133,8 @@ impl Core {
                         connection,
                         &plan,
                         owner.into(),
-                        (command, args),
+                        command,
+                        args,
                     );
                 }
                 // The deletion of the function may be uncommitted, which only a shard knows.
@@ -142,7 +143,8 @@ impl Core {
                         return self.exchange.add_sequential(
                             &self.cx,
                             connection,
-                            (&plan, &[self.cx.index as u16]),
+                            &plan,
+                            &[self.cx.index as u16],
                             command,
                             args,
                         );
@@ -180,7 +182,7 @@ impl Core {
         }
         let plan = Plan::Inline(1, plan.scripts().with(&known));
         self.exchange
-            .add_sequential(&self.cx, connection, (&plan, &owners), command, args);
+            .add_sequential(&self.cx, connection, &plan, &owners, command, args);
     }
 
     /// Runs a script over the held shards. False if it needs others: its effects are undone, and it has to start again with all
