@@ -14,8 +14,8 @@ use slotwise_shard::pubsub::{Form, Publication, Topic};
 
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::output::commit_gates::Gated;
-use crate::output::journal_gates::{JournalWait, Waiting};
+use crate::output::commit_gates::CommitGated;
+use crate::output::journal_gates::{JournalGated, JournalWait};
 
 type Current<'a> = Option<&'a mut Connection>;
 
@@ -94,9 +94,9 @@ impl Clients {
             }
             Push::Bus(message) => {
                 let dependency = Some(self.outbox.delivered).filter(|it| it.is_some());
-                let waiting = Waiting::Outgoing(
+                let waiting = JournalGated::Outgoing(
                     dependency.map(|it| it.at(cx.covering_stamp())),
-                    Gated::Bus(message),
+                    CommitGated::Bus(message),
                 );
                 cx.journal_gates
                     .push(JournalWait::Commit(self.outbox.unsynced.commit), waiting);

@@ -24,7 +24,7 @@ use slotwise_shard::transaction::plan::merge;
 use crate::clients::Clients;
 use crate::clients::connections::Connections;
 use crate::context::Context;
-use crate::output::commit_gates::Gated;
+use crate::output::commit_gates::CommitGated;
 
 /// The server's monitors, and this turn's slow commands.
 pub(crate) struct CommandLog {
@@ -152,7 +152,8 @@ impl CommandLog {
                 self.slow_runs.push(run); // its writes may have no stamp yet
             } else {
                 let condition = dependency.at(cx.covering_stamp());
-                cx.commit_gates.push_back((condition, Gated::LogEntry(run)));
+                cx.commit_gates
+                    .push_back((condition, CommitGated::LogEntry(run)));
             }
         }
     }

@@ -26,8 +26,8 @@ use slotwise_store::persistence::aof::journal::ShardMask;
 use crate::cluster::migrate_wait::lock_writers;
 use crate::context::{Context, Held, begin_unit_on};
 use crate::core::{Core, TICK_MS};
-use crate::output::commit_gates::Gated;
-use crate::output::journal_gates::{JournalWait, Waiting};
+use crate::output::commit_gates::CommitGated;
+use crate::output::journal_gates::{JournalGated, JournalWait};
 use crate::persistence::log::end_unit_on;
 use crate::request::suspend::Continuation;
 use crate::transaction::multi::Exec;
@@ -289,19 +289,19 @@ impl Core {
                 if awaits_commit {
                     migrating.locks = lock_writers(cx, copy.keys(), copy.tries());
                     let condition = dependency.at(cx.covering_stamp());
-                    let gated = Gated::Migration(place, pieces, lines);
+                    let gated = CommitGated::Migration(place, pieces, lines);
                     match is_durable {
                         true => cx.await_commit(condition, gated, &migrating.held),
                         false => cx
                             .journal_gates
-                            .push(intents, Waiting::Outgoing(Some(condition), gated)),
+                            .push(intents, JournalGated::Outgoing(Some(condition), gated)),
                     }
                 } else if check.is_some_and(|check| !check.may_send(cx)) {
                     self.target_links.fail_unsent(place);
                 } else if !is_durable {
                     cx.journal_gates.push(
                         intents,
-                        Waiting::Outgoing(None, Gated::Migration(place, pieces, lines)),
+                        JournalGated::Outgoing(None, CommitGated::Migration(place, pieces, lines)),
                     );
                 } else {
                     self.target_links.send_keys(

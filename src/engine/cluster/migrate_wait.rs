@@ -20,7 +20,7 @@ use slotwise_store::keyspace::watch::WatchToken;
 
 use crate::context::{Context, Held, shard_for};
 use crate::core::Core;
-use crate::output::commit_gates::Gated;
+use crate::output::commit_gates::CommitGated;
 use crate::persistence::log::replicate;
 use crate::request::suspend::Continuation;
 use crate::transaction::multi::{Exec, forget_watch};
@@ -179,7 +179,7 @@ impl Core {
             keys,
             tries,
         });
-        cx.await_commit(condition, Gated::Exec(connection.place), &exec.held);
+        cx.await_commit(condition, CommitGated::Exec(connection.place), &exec.held);
         let task = Continuation::Lent(ShardsTask::Exec(exec));
         self.clients.suspended.suspend(connection, task);
         Some(held)

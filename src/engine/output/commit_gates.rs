@@ -1,8 +1,10 @@
-//! Lossless mode: holds output until the in-sync replicas have the writes that it depends on, and the lease is valid.
+//! Commit gates hold output in lossless mode, until the in-sync replicas have the writes that it depends on and the lease is valid.
 //!
-//! This is the last stage before the socket, and runs concurrently with the gates of the AOF. Those hold a whole round, including
-//! its results for other cores. A commit gate holds one connection's output on its home core, so no shard waits for the network.
-//! The stream is committed in order, so the gates form a queue.
+//! In this file, a write is *committed* when all in-sync replicas have acknowledged it. The *lease* is the time for which those replicas
+//! have promised not to replace this primary. `dependencies.rs` finds out which of the two a reply needs.
+//!
+//! A commit gate holds one connection's output on its own core, so no shard ever waits for the network. It waits concurrently with the
+//! disk and journal gates. The replication stream is committed in order, so the gates form a queue and open from its front.
 
 use std::collections::VecDeque;
 
@@ -19,46 +21,62 @@ use crate::clients::monitor::write_slow_run;
 use crate::context::Context;
 use crate::core::Core;
 
-/// What waits behind a gate.
-pub(crate) enum Gated {
-    /// The first `blocks` blocks of a connection's output. With `resumes`, its next requests wait too, which bounds the output.
+/// What a commit gate holds.
+pub(crate) enum CommitGated {
+    /// The first `blocks` blocks of a connection's output. If `resumes` is set, the connection also runs no requests until this gate
+    /// opens, which bounds its held output.
     Output {
         place: Place,
         blocks: u64,
         resumes: bool,
     },
-    /// Confirmations that the pushes behind earlier gates have been sent.
+    /// Acknowledgements for writers (`push_acks.rs`). They may be sent only after the pushes that earlier gates hold.
     PushAcks(Vec<Writer>),
-    /// An entry for the command logs that may show a write.
+    /// An entry for the slow log or another command log. Its arguments could reveal a write that is not committed.
     LogEntry(SlowRun),
-    /// Published messages for other nodes.
+    /// Published messages for the other nodes of the cluster.
     Bus(Box<BusMessage>),
-    /// The requests of a connection's MIGRATE, and the number of their replies.
+    /// The requests that a connection's MIGRATE sends to the target server, and the number of replies that it expects.
     Migration(Place, Vec<Vec<u8>>, usize),
-    /// An EXEC with a MIGRATE, which has not begun.
+    /// An EXEC that contains a MIGRATE, and may begin only when the keys to migrate are committed (`cluster/migrate_wait.rs`).
     Exec(Place),
 }
 
-/// The closed gates of a core, oldest first.
-pub(crate) type CommitGates = VecDeque<(Condition, Gated)>;
+/// A core's closed commit gates, the oldest first.
+pub(crate) type CommitGates = VecDeque<(Condition, CommitGated)>;
+
+/// The state against which new commit gates are checked. It is read once for all connections that are sent to together, which is
+/// valid because no command runs between them.
+#[derive(Clone, Copy)]
+pub(crate) struct GateMoment {
+    /// A stamp of the replication stream that covers all writes that this core has seen.
+    stamp: u64,
+    /// The time for checking the lease.
+    now_ms: i64,
+}
 
 impl Context {
-    /// Puts a connection's new output behind a gate, unless it may be sent. `moment` caches the stamp and the time for connections
-    /// between which no command runs.
+    /// Puts a connection's new output behind a commit gate, unless its writes are committed already and the lease is valid. `moment` is
+    /// filled by the first call, and reused for the following connections.
     #[inline(never)]
     pub fn gate_until_committed(
         &mut self,
         connection: &mut Connection,
-        moment: &mut Option<(u64, i64)>,
+        moment: &mut Option<GateMoment>,
     ) {
-        let (stamp, now_ms) = *moment.get_or_insert_with(|| (self.covering_stamp(), boot_ms()));
-        let dependency = match connection.has_unwritten_reply() {
-            true => connection.dependency,
-            false => std::mem::take(&mut connection.dependency),
+        let GateMoment { stamp, now_ms } = *moment.get_or_insert_with(|| GateMoment {
+            stamp: self.covering_stamp(),
+            now_ms: boot_ms(),
+        });
+        // A request that is still running may have contributed to the dependency. In that case it is kept for that request's reply too.
+        let dependency = if connection.has_unwritten_reply() {
+            connection.dependency
+        } else {
+            std::mem::take(&mut connection.dependency)
         };
         let condition = dependency.at(stamp);
         if self.links.lossless.verdict(condition, now_ms) != Verdict::Release {
-            let output = Gated::Output {
+            let output = CommitGated::Output {
                 place: connection.place,
                 blocks: connection.output.add_commit_gate(),
                 resumes: !connection.awaited_gates.has(AwaitedGates::REPLICAS),
@@ -71,17 +89,18 @@ impl Context {
         }
     }
 
-    /// Puts the next step of a request behind a gate. `kept` are the shards that the request has meanwhile. There must be none, because
-    /// this gate or an earlier one may wait for a transaction that needs them.
-    pub fn await_commit(&mut self, condition: Condition, gated: Gated, kept: &[ShardGuard]) {
+    /// Puts the next step of a request behind a commit gate. `kept` are the shards that the request holds while it waits. There must be
+    /// none, because this gate or an earlier one may wait for a transaction that needs them.
+    pub fn await_commit(&mut self, condition: Condition, gated: CommitGated, kept: &[ShardGuard]) {
         assert!(kept.is_empty(), "a request awaits a commit with a shard");
         self.commit_gates.push_back((condition, gated));
     }
 
-    /// Whether the oldest gate can be removed. If not, the control core wakes this one when that may have changed.
+    /// Whether the oldest commit gate can be opened. If it cannot, the control core will wake this core when that may have changed.
     #[inline]
     pub fn is_commit_gate_due(&self) -> bool {
-        self.commit_gates.front().is_some_and(|&(condition, _)| {
+        self.commit_gates.front().is_some_and(|gate| {
+            let (condition, _) = *gate;
             self.links.lossless.watch(self.index, condition);
             self.links.lossless.verdict(condition, boot_ms()) != Verdict::Hold
         })
@@ -89,7 +108,7 @@ impl Context {
 }
 
 impl Core {
-    /// Releases or discards what no longer has to wait.
+    /// Opens the commit gates whose outcome is decided.
     #[inline]
     pub(crate) fn open_commit_gates(&mut self) {
         if !self.cx.commit_gates.is_empty() {
@@ -102,7 +121,8 @@ impl Core {
         let mut postponed = Vec::new();
         while let Some((condition, gated)) = self.cx.commit_gates.pop_front() {
             let verdict = self.cx.links.lossless.verdict(condition, now_ms);
-            let runs_script = matches!(gated, Gated::Output { place, .. } if self.clients.connections.is_being_served(place));
+            // The connection of a running script cannot be changed now, so its gates stay closed until the script has ended.
+            let runs_script = matches!(gated, CommitGated::Output { place, .. } if self.clients.connections.is_being_served(place));
             match verdict {
                 Verdict::Hold => {
                     postponed.push((condition, gated));
@@ -115,14 +135,16 @@ impl Core {
         postponed
             .into_iter()
             .rev()
-            .for_each(|it| self.cx.commit_gates.push_front(it));
+            .for_each(|gate| self.cx.commit_gates.push_front(gate));
     }
 
-    /// Releases or discards what a gate has held.
-    pub(crate) fn open_commit_gate(&mut self, gated: Gated, is_released: bool) {
-        let (cx, clients) = (&mut self.cx, &mut self.clients);
+    /// Releases what a gate has held if `is_released` is true. Otherwise the writes will never be committed, for example because this
+    /// primary was deposed. What the gate held is then discarded, and a connection whose output it held is closed.
+    pub(crate) fn open_commit_gate(&mut self, gated: CommitGated, is_released: bool) {
+        let cx = &mut self.cx;
+        let clients = &mut self.clients;
         match gated {
-            Gated::Output {
+            CommitGated::Output {
                 place,
                 blocks,
                 resumes,
@@ -130,9 +152,10 @@ impl Core {
                 let Some(mut connection) = clients.connections.take(place) else {
                     return;
                 };
-                match is_released {
-                    true => connection.output.open_commit_gate(blocks),
-                    false => clients.shut_down(cx, &mut connection),
+                if is_released {
+                    connection.output.open_commit_gate(blocks);
+                } else {
+                    clients.shut_down(cx, &mut connection);
                 }
                 if resumes {
                     connection.awaited_gates.remove(AwaitedGates::REPLICAS);
@@ -141,19 +164,20 @@ impl Core {
                 }
                 clients.put_back(cx, connection);
             }
-            Gated::LogEntry(mut run) => {
+            CommitGated::LogEntry(mut run) => {
                 if !is_released {
+                    // Keep only the name of the command, because its arguments would reveal the write.
                     run.words.truncate(1);
                 }
                 write_slow_run(cx, &clients.connections, None, run);
             }
-            Gated::PushAcks(writers) => clients.outbox.acks.on_committed(writers),
-            Gated::Bus(message) => {
+            CommitGated::PushAcks(writers) => clients.outbox.acks.on_committed(writers),
+            CommitGated::Bus(message) => {
                 if is_released {
                     cx.links.tell_control(ControlMessage::BusPublish(message));
                 }
             }
-            Gated::Migration(place, pieces, lines) if is_released => {
+            CommitGated::Migration(place, pieces, lines) if is_released => {
                 let request = self.migrations.request_of(place);
                 self.target_links.send_keys(
                     cx,
@@ -164,8 +188,8 @@ impl Core {
                     lines,
                 );
             }
-            Gated::Migration(place, ..) => self.target_links.fail_unsent(place),
-            Gated::Exec(place) => self.migrations.resume(place),
+            CommitGated::Migration(place, ..) => self.target_links.fail_unsent(place),
+            CommitGated::Exec(place) => self.migrations.resume(place),
         }
     }
 }

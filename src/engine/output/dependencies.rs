@@ -1,6 +1,12 @@
-//! Lossless mode: finds out what the output of a command depends on.
+//! Finds out what the output of a command has to wait for in lossless mode.
 //!
-//! Commands add their needs to `Context::dependency`. The code that runs them for a connection or a fragment collects the result.
+//! Each shard records a *stamp* for the last write to each hash slot. A stamp is a sequence number in the replication stream, and the
+//! control core publishes the *bound* below which all stamps are committed. A reply that uses data always needs the primary's lease. It
+//! also needs a commit if one of its slots has a stamp that is not below the bound. A dependency carries the *term* of the primary, so
+//! that a later promotion of this server cannot release output that was held before it was deposed.
+//!
+//! Commands add their dependencies to `Context::dependency`. The code that runs them for a connection or a fragment takes the result from
+//! there, and `commit_gates.rs` holds the output accordingly.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -19,11 +25,17 @@ use crate::context::Context;
 use crate::persistence::log::replicate;
 
 impl Context {
-    /// Starts or stops tracking the writes of the home shard, as the control core has published.
+    /// Starts or stops recording write stamps on a held shard, according to the term that the control core has published.
     #[inline]
     pub fn adopt_term(&mut self, shard: &mut Shard) {
         let term = self.links.lossless.tracked_term();
-        if term != shard.effects.write_stamps.as_ref().map(|it| it.term) {
+        if term
+            != shard
+                .effects
+                .write_stamps
+                .as_ref()
+                .map(|stamps| stamps.term)
+        {
             self.change_term(shard, term);
         }
     }
@@ -39,9 +51,10 @@ impl Context {
         }
     }
 
-    /// Gives a stamp to the writes that a shard has just forwarded.
+    /// Gives a stamp to the writes that a shard has just appended to the replication stream.
     pub fn stamp_writes(&self, shard: &mut Shard) {
-        let (stamps, is_in_unit) = (&self.links.stamps, shard.effects.is_in_unit());
+        let stamps = &self.links.stamps;
+        let is_in_unit = shard.effects.is_in_unit();
         let Some(writes) = &mut shard.effects.write_stamps else {
             return;
         };
@@ -50,20 +63,23 @@ impl Context {
                 self.links.control().wake_by_event();
             }
         } else if writes.has_pending() {
-            stamps.reserve(); // only a later stream passes it, whose full sync includes these writes
+            // There is no replication stream at the moment. Reserve a stamp that commits cannot pass until a new stream begins, whose
+            // full sync will include these writes.
+            stamps.reserve();
         }
         if writes.has_pending() {
             writes.assign(stamps.next());
         }
     }
 
-    /// A stamp that covers all writes that this core has seen. Other shards were flushed before their results came here.
+    /// Returns a stamp that covers all writes that this core has seen. Only the home shard has to be flushed for that, because other
+    /// shards were flushed before their results came here.
     pub fn covering_stamp(&mut self) -> u64 {
         self.with_home(replicate);
         self.links.stamps.next()
     }
 
-    /// What a read of one slot, or of the whole shard, depends on.
+    /// The dependency of a read of one slot, or of the whole shard if `slot` is `None`.
     #[inline]
     pub fn read_dependency(&self, shard: &Shard, slot: Option<Slot>) -> Dependency {
         let Some(writes) = &shard.effects.write_stamps else {
@@ -73,7 +89,7 @@ impl Context {
         Dependency::new(writes.term, !writes.are_below(slot, bound))
     }
 
-    /// What the pushes from a shard depend on: all earlier writes.
+    /// The dependency of the messages and invalidations that a shard produces. They wait for the commit of all earlier writes.
     pub fn push_dependency(&self, shard: &Shard) -> Dependency {
         let state = &self.links.lossless;
         match &shard.effects.write_stamps {
@@ -87,6 +103,7 @@ impl Context {
         }
     }
 
+    /// Adds a dependency to those of the running request.
     #[inline]
     fn depend_on(&self, mut dependency: Dependency) {
         dependency.merge(self.dependency.get());
@@ -100,36 +117,38 @@ impl Context {
         }
     }
 
-    /// The same for all its keys, including the commit of the transactions that have written them.
+    /// Records that the current reply depends on all keys of `shard`, and on the split transactions that have written them.
     pub fn depend_on_shard(&mut self, shard: &Shard) {
         self.round.depend_on_commit(shard.uncommitted);
         self.depend_on(self.read_dependency(shard, None));
     }
 
-    /// The same for the function libraries, which change while all shards are held. A library that `is_stateful` may also have kept
-    /// any value that an earlier call has read.
+    /// Records that the current reply depends on the function libraries. Those change only while all shards are held, so any shard knows
+    /// their last change. If `is_stateful` is true, the library may have kept a value that an earlier call has read, so the reply depends
+    /// on the whole shard.
     pub fn depend_on_functions(&self, shard: &Shard, is_stateful: bool) {
         let state = &self.links.lossless;
         if let Some(writes) = &shard.effects.write_stamps
             && !state.is_fenced.load(SeqCst)
         {
             let bound = state.bound.load(SeqCst);
-            let is_committed = match is_stateful {
-                true => writes.are_below(None, bound),
-                false => writes.are_global_below(bound),
+            let is_committed = if is_stateful {
+                writes.are_below(None, bound)
+            } else {
+                writes.are_global_below(bound)
             };
             self.depend_on(Dependency::new(writes.term, !is_committed));
         }
     }
 
-    /// The same for a redirection, if it reveals that a key is missing.
+    /// Records that an ASK or TRYAGAIN error depends on `key`, because it reveals that the key is missing here.
     pub fn note_redirection(&self, shard: &Shard, key: &[u8], error: &ErrorReply) {
         if error.as_bytes().starts_with(b"ASK ") || error.as_bytes().starts_with(b"TRYAGAIN ") {
             self.depend_on_key(shard, key);
         }
     }
 
-    /// Records the slots that a command has just read or written on a shard that tracks its writes.
+    /// Records the slots that a command has just read or written, on a shard that records write stamps.
     #[inline]
     pub fn note_command(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
         match command.spec.run {
@@ -141,9 +160,11 @@ impl Context {
         }
     }
 
+    /// Implements `note_command` for a command that may use more than one slot, or none.
     #[inline(never)]
     fn note_wide_command(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
-        let (spec, has_written) = (command.spec, shard.effects.has_written());
+        let spec = command.spec;
+        let has_written = shard.effects.has_written();
         match spec.run {
             _ if command.publishes() => return self.depend_on(self.push_dependency(shard)),
             Run::Any(_) => return,
@@ -162,7 +183,8 @@ impl Context {
             if shard.has_slot(slot) {
                 self.note_access(shard, Some(slot), has_written);
             }
-            // It may have read the other end of a compaction rule. A write there has marked its own slot.
+            // The command may have read the time series at the other end of a compaction rule. That counts only as a read, because a
+            // write to that series marks its own slot.
             if command.follows_links {
                 linked_slots(args.key(*place as usize).hash, |slot| {
                     if shard.has_slot(slot) {
@@ -171,7 +193,8 @@ impl Context {
                 });
             }
         }
-        // Without declared keys, assume that the command has read everything. Those that write a snapshot reply with no data.
+        // Assume that a command without declared keys has read the whole shard. Commands such as SAVE are exempt, because their replies
+        // contain no data.
         let reads_all = (places.is_empty() || command.is_global()) && !command.is(Behavior::Saves);
         let writes_all = places.is_empty()
             && (has_written || spec.keys.is_empty() && spec.flags.has(Flags::WRITE));
@@ -180,6 +203,7 @@ impl Context {
         }
     }
 
+    /// Records a read or a write of one slot, or of the whole shard if `slot` is `None`.
     #[inline]
     fn note_access(&self, shard: &mut Shard, slot: Option<Slot>, is_write: bool) {
         if is_write && let Some(writes) = &mut shard.effects.write_stamps {

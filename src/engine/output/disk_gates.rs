@@ -1,4 +1,13 @@
-//! Releases replies, or gates them until the data that they depend on is written and committed.
+//! Disk gates hold the output of a round until the log data that it depends on is written, and its split transaction is committed.
+//!
+//! Normally a core writes its log itself before it sends replies, and needs no gate. There are two exceptions:
+//!
+//! - The disk is slow, so a thread writes the log (`persistence/slow_disk.rs`). Replies wait until it has reached certain *log positions*.
+//! - A reply depends on a split transaction that some shard has not logged yet. Recovery would drop that transaction and everything after
+//!   it, so replies wait until it is *committed*, which means that all its shards have logged it.
+//!
+//! Unlike the other gates, a disk gate also holds results for other cores, because those would pass them on to their own clients. Once a
+//! core has started gating (`round.rs`), it continues until a periodic tick finds that nothing waits any more.
 
 use std::sync::Arc;
 
@@ -19,23 +28,31 @@ use crate::persistence::log::{Aof, Outcomes};
 use crate::request::exchange::Exchange;
 use crate::transaction::split::note_logged;
 
-/// A transaction, one of its shards, and the outcome there.
-pub(crate) type Arrival = (Arc<Transaction>, usize, Outcome);
+/// The outcome of a transaction on one of its shards, which has yet to be reported to the transaction.
+pub(crate) struct Arrival {
+    transaction: Arc<Transaction>,
+    shard: usize,
+    outcome: Outcome,
+}
 
-/// What a gate holds beside the output of connections, released when the log positions are reached.
+/// The condition of a disk gate, and what the gate holds besides the output of this core's connections.
 #[derive(Default)]
-pub(crate) struct Behind {
+pub(crate) struct DiskWait {
+    /// The log positions that must be reached.
     pub positions: Vec<LogPosition>,
-    /// A split transaction that must be committed too; zero for none.
+    /// The split transaction that must be committed, or zero if there is none.
     commit: u64,
-    /// Replies to the requests of other cores.
+    /// Finished fragments, which carry replies back to other cores.
     replies: Vec<Box<Fragment>>,
-    pub(crate) arrivals: Vec<Arrival>,
-    pub(crate) mails: Vec<(usize, CoreMessage)>,
+    /// Outcomes that are reported to their transactions when the gate opens.
+    arrivals: Vec<Arrival>,
+    /// Messages for clients of other cores, each with the index of its destination core.
+    mails: Vec<(usize, CoreMessage)>,
 }
 
 impl Aof {
-    /// Whether a connection's last direct writes have yet to pass the disk's gate, which later ordered writes must not precede.
+    /// Whether the writes that a connection has made outside of a batch could still be lost in a crash. Its later requests for other
+    /// shards must wait meanwhile, or recovery could keep a later write without an earlier one.
     #[inline]
     pub fn awaits_disk(&self, cx: &Context, connection: &Connection) -> bool {
         let unlogged = connection.unlogged;
@@ -43,21 +60,22 @@ impl Aof {
             || !cx.links.commits.includes(unlogged.commit)
     }
 
-    /// Logs a connection's direct writes before it writes to other shards.
+    /// Logs the writes that a connection has made on the home shard in this round. Call this before the connection writes to other
+    /// shards.
     pub fn flush_earlier_writes(&mut self, cx: &mut Context, connection: &Connection) {
         if connection.unlogged.round == cx.round.number() {
             self.flush_home(cx);
         }
     }
 
-    /// Ends a round of log writes. Its replies are gated if they depend on a transaction that is not committed.
+    /// Ends a round of log writes, and starts gating if its replies depend on a split transaction that is not committed.
     #[inline]
     pub fn end_round(&mut self, cx: &mut Context) {
         self.slow |= cx.round.end(&cx.links.commits);
     }
 
-    /// Hands in the outcomes of fragments that have run on a held shard. If the home shard has something to log, they wait for the end of
-    /// the round, so that one append covers them all.
+    /// Reports the outcomes of split transactions that have run on a held shard, once their writes are logged. On the home shard they are
+    /// kept until its next append, so that one append covers all of them.
     pub fn submit_fragments(&mut self, cx: &mut Context, shard: &mut Shard, outcomes: Outcomes) {
         if shard.index == cx.index && shard.effects.needs_flush() {
             return self.unlogged.extend(outcomes);
@@ -68,13 +86,14 @@ impl Aof {
         }
     }
 
-    /// Whether such outcomes wait for the next append.
+    /// Whether outcomes of split transactions are waiting for the home shard's next append.
     #[inline]
     pub fn has_unlogged(&self) -> bool {
         !self.unlogged.is_empty()
     }
 
-    /// Logs and hands in such outcomes now, before work that may take long.
+    /// Appends to the home shard's log now if outcomes are waiting for that. Call this before work that may take long, so that other
+    /// cores do not wait for it.
     #[inline]
     pub fn flush_fragments(&mut self, cx: &mut Context) {
         if self.has_unlogged() {
@@ -82,14 +101,15 @@ impl Aof {
         }
     }
 
-    /// Called after the home shard's append.
+    /// Reports the outcomes that were waiting for the home shard's append, which has just been made.
     pub fn submit_logged(&mut self, cx: &mut Context) {
         for (transaction, outcome) in std::mem::take(&mut self.unlogged) {
             self.submit_outcome(cx, transaction, cx.index, outcome);
         }
     }
 
-    /// Hands in the outcome of a transaction on one shard, as soon as what it has written there is logged.
+    /// Reports the outcome of a transaction on one shard, whose writes have been appended. While the core is gating, the append may not
+    /// be written yet, so the outcome is kept for the next disk gate.
     pub fn submit_outcome(
         &mut self,
         cx: &mut Context,
@@ -97,19 +117,24 @@ impl Aof {
         shard: usize,
         outcome: Outcome,
     ) {
+        let arrival = Arrival {
+            transaction,
+            shard,
+            outcome,
+        };
         if cx.round.is_gating() {
-            self.arrivals.push((transaction, shard, outcome));
+            self.arrivals.push(arrival);
         } else {
-            arrive(cx, (transaction, shard, outcome));
+            arrive(cx, arrival);
         }
     }
 
-    /// Sends an answer to a client of another core at the end of the turn, when the data it depends on is written.
+    /// Queues a message for a client of another core. It is sent when the data that it depends on has been written.
     pub fn mail_later(&mut self, to: usize, message: CoreMessage) {
         self.mails.push((to, message));
     }
 
-    /// Sends such answers now, unless they have to wait for the disk.
+    /// Logs the home shard and sends the messages that `mail_later` has queued, unless they need a disk gate.
     pub fn send_logged_mails(&mut self, cx: &mut Context) {
         if !cx.round.is_gating() && !self.mails.is_empty() {
             self.flush_home(cx);
@@ -119,13 +144,14 @@ impl Aof {
         }
     }
 
-    /// Whether anything waits to be sent or put behind a gate.
+    /// Whether `gate_or_release` has anything to do.
     #[inline]
     pub fn has_pending_output(&self, cx: &Context) -> bool {
         cx.round.is_gating() || !self.mails.is_empty() || !self.released.is_empty()
     }
 
-    /// At the end of a turn: sends its replies, or puts them behind a gate until the data they depend on is written.
+    /// Called at the end of a round. Releases the round's output if the data that it depends on is written and committed, and otherwise
+    /// puts it behind a new disk gate.
     pub fn gate_or_release(
         &mut self,
         cx: &mut Context,
@@ -134,19 +160,21 @@ impl Aof {
     ) {
         if !cx.round.is_gating() {
             self.send_mails(cx);
-            self.release(exchange);
+            self.return_released_fragments(exchange);
             return;
         }
-        if cx.round.is_ungated() {
+        if cx.round.is_starting_to_gate() {
             self.gate_connections(cx, &mut clients.connections);
         }
         if !self.gates.is_empty() {
             self.open_gates(cx, clients);
         }
-        // The client of a running script is out of reach, so its earlier replies are gated in the round in which the script ends.
-        let mut positions = match cx.scripting.runs() {
-            true => self.positions.clone(),
-            false => std::mem::take(&mut self.positions),
+        // Collect the log positions that this round's output waits for. The connection of a running script cannot be gated now, so the
+        // positions are also kept for the round in which the script ends.
+        let mut positions = if cx.scripting.runs() {
+            self.positions.clone()
+        } else {
+            std::mem::take(&mut self.positions)
         };
         self.own.retain(|position| !position.is_reached());
         positions.extend(self.own.iter().cloned());
@@ -154,31 +182,33 @@ impl Aof {
         if cx.role.is_replica {
             self.applied = unreached(self.applied.iter().chain(&positions));
         }
-        // Commits depend on these outcomes, so they wait for the disk only.
+        // A transaction is committed by reporting its outcomes. So they wait only for the log positions: waiting for a commit could
+        // deadlock.
         let arrivals = std::mem::take(&mut self.arrivals);
         if positions.is_empty() {
             arrivals.into_iter().for_each(|arrival| arrive(cx, arrival));
         } else if !arrivals.is_empty() {
-            self.await_positions(Behind {
+            self.await_positions(DiskWait {
                 positions: positions.clone(),
                 arrivals,
-                ..Behind::default()
+                ..DiskWait::default()
             });
         }
+        // Release the output that does not have to wait, and put the rest behind a gate.
         let commit = cx.round.take_commit();
-        let is_free = positions.is_empty() && cx.links.commits.includes(commit);
+        let may_leave_now = positions.is_empty() && cx.links.commits.includes(commit);
         let notes_reads = cx.restrictions.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         clients.connections.for_each_dirty(|connection| {
             let blocks = connection.output.close();
             let is_unaffected = notes_reads && take_unaffected(connection, shard);
-            // Output of a connection that has a closed gate waits for that gate, even if this turn's does not depend on the
-            // disk.
-            if (is_free || is_unaffected) && connection.disk_gates == 0 {
+            // If an older gate holds output of this connection, the new output has to wait behind it, even if it needs no gate of its
+            // own.
+            if (may_leave_now || is_unaffected) && connection.disk_gates == 0 {
                 connection.output.pass(Hold::Disk, blocks);
             }
         });
-        if is_free {
+        if may_leave_now {
             self.send_mails(cx);
         } else {
             self.add_gate(cx, &mut clients.connections, exchange, positions, commit);
@@ -186,11 +216,12 @@ impl Aof {
         if self.slow {
             self.await_writes(cx);
         }
-        self.release(exchange);
+        self.return_released_fragments(exchange);
     }
 
-    /// Logs what this core has applied of a primary's stream, and returns the positions that must be reached before that is
-    /// acknowledged. The core is woken when they are, and the split transaction `commit` is committed.
+    /// On a replica: logs the commands that this core has applied from the primary's stream. Returns the log positions that must be
+    /// reached before the replica may acknowledge those commands. The core is woken when they are reached and the split transaction
+    /// `commit` is committed.
     pub fn log_applied(&mut self, cx: &mut Context, commit: u64) -> Vec<LogPosition> {
         self.flush_home(cx);
         let is_committed = cx.links.commits.includes(commit);
@@ -199,19 +230,21 @@ impl Aof {
         }
         self.applied = unreached(self.applied.iter().chain(&self.positions).chain(&self.own));
         if !(is_committed && self.applied.is_empty()) {
-            self.await_positions(Behind {
+            self.await_positions(DiskWait {
                 positions: self.applied.clone(),
                 commit,
-                ..Behind::default()
+                ..DiskWait::default()
             });
             self.slow |= !cx.round.is_gating();
             cx.round.begin_gating();
-            cx.poll_again(true); // the next round asks for a wakeup
+            // Stay awake for one more round, at whose end `await_writes` asks the writer threads for the wakeup.
+            cx.poll_again(true);
         }
         self.applied.clone()
     }
 
-    /// Puts the replies of the round that has just ended behind a gate.
+    /// Puts the output of the round that has just ended behind a new gate, which waits for `positions` and for the split transaction
+    /// `commit`.
     fn add_gate(
         &mut self,
         cx: &Context,
@@ -223,15 +256,17 @@ impl Aof {
         let notes_reads = cx.restrictions.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         let mut outputs = Vec::with_capacity(connections.dirty());
-        let (round, now) = (cx.round.number() - 1, ticks());
+        let ended_round = cx.round.number() - 1;
+        let now = ticks();
         connections.for_each_dirty(|connection| {
             if !connection.has_ungated_output() {
                 return;
             }
             let blocks = connection.output.close();
-            // Messages from other clients do not extend a wait, but its own writes do.
+            // The connection runs no requests until the replies to its own writes have been released. Messages that other clients
+            // publish to it meanwhile do not extend that wait.
             if !connection.awaited_gates.has(AwaitedGates::DISK)
-                || connection.unlogged.round >= round
+                || connection.unlogged.round >= ended_round
             {
                 connection.awaited_gates.add(AwaitedGates::DISK);
                 connection.resumes_after_block = blocks;
@@ -241,30 +276,32 @@ impl Aof {
             connection.disk_gated_to = blocks;
             outputs.push((connection.place, blocks));
         });
-        // A fragment waits for its commit at its home core.
+        // A fragment for another core waits here only for the log positions. Its home core waits for the commit.
         let must_wait = |fragment: &Fragment| {
             !(positions.is_empty() || notes_reads && are_unaffected(fragment, shard, cx.table))
         };
-        let rest = Behind {
+        let payload = DiskWait {
             replies: exchange.take_replies(must_wait),
             mails: std::mem::take(&mut self.mails),
             positions,
             commit,
-            ..Behind::default()
+            ..DiskWait::default()
         };
-        let holds = !outputs.is_empty() || !rest.replies.is_empty() || !rest.mails.is_empty();
-        if holds {
-            self.gates.push(Gate { outputs, rest });
+        let holds_anything =
+            !outputs.is_empty() || !payload.replies.is_empty() || !payload.mails.is_empty();
+        if holds_anything {
+            self.gates.push(Gate { outputs, payload });
         }
     }
 
-    /// Sends the replies to other cores that gates have released.
-    fn release(&mut self, exchange: &mut Exchange) {
+    /// Sends the fragments that opened gates have released back to their home cores.
+    fn return_released_fragments(&mut self, exchange: &mut Exchange) {
         for fragment in self.released.drain(..) {
             exchange.reply(fragment);
         }
     }
 
+    /// Sends the messages that `mail_later` has queued.
     fn send_mails(&mut self, cx: &mut Context) {
         if !self.mails.is_empty() {
             for (to, message) in std::mem::take(&mut self.mails) {
@@ -273,32 +310,33 @@ impl Aof {
         }
     }
 
-    /// Opens the gates whose log positions are reached and sends what they held.
+    /// Opens the gates whose log positions are reached and whose split transaction is committed, and releases what they held.
     pub fn open_gates(&mut self, cx: &mut Context, clients: &mut Clients) {
-        let Opened { outputs, rests } = self.gates.open(|gate| {
-            gate.rest
+        let Opened { outputs, payloads } = self.gates.open(|gate| {
+            gate.payload
                 .positions
                 .retain(|position| !position.is_reached());
-            if cx.links.commits.includes(gate.rest.commit) {
-                gate.rest.commit = 0;
+            if cx.links.commits.includes(gate.payload.commit) {
+                gate.payload.commit = 0;
             }
-            gate.rest.positions.is_empty() && gate.rest.commit == 0
+            gate.payload.positions.is_empty() && gate.payload.commit == 0
         });
         for (place, may_leave) in outputs {
             self.pass_gate(cx, clients, place, may_leave);
         }
-        for rest in rests {
-            self.released.extend(rest.replies);
-            for arrival in rest.arrivals {
+        for payload in payloads {
+            self.released.extend(payload.replies);
+            for arrival in payload.arrivals {
                 arrive(cx, arrival);
             }
-            for (to, message) in rest.mails {
+            for (to, message) in payload.mails {
                 cx.send(to, message);
             }
         }
     }
 
-    /// A gate that held output of this connection has opened. Its output up to block `may_leave` is sent now.
+    /// Updates a connection for which a gate has opened. `may_leave` is the number of its output blocks that may now be sent, or `None`
+    /// if an older gate still holds them.
     fn pass_gate(
         &mut self,
         cx: &mut Context,
@@ -308,10 +346,10 @@ impl Aof {
     ) {
         let Some(mut connection) = clients.connections.take(place) else {
             if clients.connections.is_being_served(place) {
-                // Its script is running. A gate without a condition keeps its output until then.
+                // The connection is running a slow script and cannot be changed now. A gate without a condition tries again later.
                 self.gates.push(Gate {
                     outputs: vec![(place, may_leave.unwrap_or(0))],
-                    rest: Behind::default(),
+                    payload: DiskWait::default(),
                 });
             }
             return;
@@ -328,19 +366,19 @@ impl Aof {
         clients.put_back(cx, connection);
     }
 
-    /// Adds a gate that holds no connection's output.
-    fn await_positions(&mut self, rest: Behind) {
+    /// Adds a gate that holds no output of this core's connections.
+    fn await_positions(&mut self, payload: DiskWait) {
         let outputs = Vec::new();
-        self.gates.push(Gate { outputs, rest });
+        self.gates.push(Gate { outputs, payload });
     }
 
-    /// The oldest transaction for whose commit a gate waits.
+    /// The oldest split transaction for whose commit a disk gate waits.
     pub fn awaited_commit(&self) -> Option<u64> {
-        let commits = self.gates.rests().map(|rest| rest.commit);
+        let commits = self.gates.payloads().map(|payload| payload.commit);
         commits.filter(|commit| *commit > 0).min()
     }
 
-    /// Begins to gate replies, since one depends on unwritten data. Connections are gated at the end of the turn, before any of
+    /// Starts gating, because a reply depends on unwritten data. The connections get the disk hold at the end of the round, before any of
     /// its output is sent.
     #[cold]
     pub fn begin_gating(&mut self, cx: &mut Context) {
@@ -349,28 +387,29 @@ impl Aof {
         cx.restrictions.notes_reads = !cx.journal().is_open();
     }
 
-    /// Gates the output of all connections.
+    /// Places the disk hold on the output of all connections.
     #[cold]
     pub fn gate_connections(&mut self, cx: &mut Context, connections: &mut Connections) {
-        cx.round.all_gated();
+        cx.round.note_all_gated();
         connections.change_output(|output| {
-            let changes = !output.has_hold(Hold::Disk);
-            if changes {
+            let lacks_hold = !output.has_hold(Hold::Disk);
+            if lacks_hold {
                 output.hold(Hold::Disk);
             }
-            changes
+            lacks_hold
         });
     }
 
-    /// Regular work while replies are gated: opens gates, and ends gating when no reply waits any more.
+    /// Periodic work while the core is gating: opens the gates that are due, and stops gating if nothing waits any more.
     #[cold]
-    pub fn gates_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
+    pub fn disk_gates_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
         self.open_gates(cx, clients);
         if !self.is_idle() {
             return;
         }
-        (self.slow, cx.restrictions.notes_reads) = (false, false);
-        if cx.round.is_ungated() {
+        self.slow = false;
+        cx.restrictions.notes_reads = false;
+        if cx.round.is_starting_to_gate() {
             return;
         }
         cx.round.end_gating();
@@ -380,19 +419,19 @@ impl Aof {
         });
     }
 
-    /// At the end of a turn: asks the threads that write logs to wake this core when they reach a position that it waits for.
+    /// Asks the threads that write slow logs to wake this core when they reach a position that a gate waits for.
     #[cold]
     pub fn await_writes(&mut self, cx: &mut Context) {
-        let waits = |position: &&LogPosition| !position.is_written();
-        let positions = self.gates.rests().flat_map(|rest| &rest.positions);
-        for position in positions.filter(waits) {
+        let is_unwritten = |position: &&LogPosition| !position.is_written();
+        let positions = self.gates.payloads().flat_map(|payload| &payload.positions);
+        for position in positions.filter(is_unwritten) {
             position.wake_when_written(cx.index);
-            // It was written before the thread knew that this core waits: run the next turn at once.
+            // If the thread wrote the position before it saw the request, no wakeup will come, so the core must not sleep.
             cx.poll_again(position.is_written());
         }
     }
 
-    /// Whether nothing waits for a log position that is not reached.
+    /// Whether nothing on this core waits for a log position.
     fn is_idle(&mut self) -> bool {
         self.own.retain(|position| !position.is_reached());
         self.gates.is_empty()
@@ -402,15 +441,24 @@ impl Aof {
     }
 }
 
+/// Returns the positions that are not reached yet, keeping only the last one in each file.
 fn unreached<'a>(positions: impl Iterator<Item = &'a LogPosition>) -> Vec<LogPosition> {
     last_of_each_file(positions.filter(|position| !position.is_reached()))
 }
 
-fn arrive(cx: &mut Context, (transaction, shard, outcome): Arrival) {
+/// Reports the logged outcome of a transaction on one shard, and continues the transaction if that was the last one.
+fn arrive(cx: &mut Context, arrival: Arrival) {
+    let Arrival {
+        transaction,
+        shard,
+        outcome,
+    } = arrival;
     note_logged(cx, &transaction, shard);
     if transaction.arrive(shard, outcome) {
         cx.on_complete(transaction);
     } else if transaction.useful_arrivals() > 0 {
-        cx.wake(transaction.home); // a busy shard must not hold up the batches that do not need it
+        // Some batches of the group may be complete already. Wake their home core, so that they do not wait for a busy shard that they
+        // do not use.
+        cx.wake(transaction.home);
     }
 }

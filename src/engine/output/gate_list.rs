@@ -1,79 +1,89 @@
-//! Gates hold back replies until the data that they depend on is written (slow disks, uncommitted transactions).
+//! The list of a core's closed disk gates, and the order in which they release output.
 //!
-//! Each turn puts the output that it adds behind one gate. Logs reach the disk in any order, so gates open in any order, but a
-//! connection's output is sent in the order in which it was written: output behind an open gate waits for the older gates that
-//! hold output of the same connection. [`Gates`] knows connections by their places and output by its number of blocks, and
-//! touches neither; a model with random histories checks it below.
+//! Each round puts its new output behind one gate. The logs of different shards reach the disk in any order, so the gates open in any
+//! order. But a connection's output must be sent in the order in which it was written. So when a gate opens while an older gate still
+//! holds output of the same connection, the older gate takes over the newer output.
+//!
+//! [`GateList`] identifies connections by their places and output by block numbers, and changes neither. That lets the test below check
+//! it against a model with random histories.
 
 use slotwise_shard::mesh::Place;
 
-/// Output and other work that is released when a condition holds.
+/// One closed gate, with the output and the other work that it holds.
 pub(crate) struct Gate<T> {
-    /// Connections, each with the number of blocks of output that were written when the gate was made.
+    /// The connections whose output is held, each with the number of blocks that it had written when the gate was added.
     pub outputs: Vec<(Place, u64)>,
-    /// The condition, and what else is released with the output.
-    pub rest: T,
+    /// The condition of the gate, and the work other than output that it holds.
+    pub payload: T,
 }
 
 /// All closed gates, the oldest first.
-pub(crate) struct Gates<T> {
-    shut: Vec<Gate<T>>,
+pub(crate) struct GateList<T> {
+    closed: Vec<Gate<T>>,
 }
 
 /// What the gates that have just opened release.
 pub(crate) struct Opened<T> {
-    /// For each connection of an open gate: up to which block its output may be sent, or `None` while an older gate holds it.
+    /// One entry for each connection of each opened gate. It has the number of blocks that may now be sent, or `None` if an older gate
+    /// still holds output of that connection.
     pub outputs: Vec<(Place, Option<u64>)>,
-    /// What else these gates held, the oldest first.
-    pub rests: Vec<T>,
+    /// The payloads of the opened gates, the oldest first.
+    pub payloads: Vec<T>,
 }
 
-impl<T> Default for Gates<T> {
+impl<T> Default for GateList<T> {
     fn default() -> Self {
-        Gates { shut: Vec::new() }
+        GateList { closed: Vec::new() }
     }
 }
 
-impl<T> Gates<T> {
-    /// Whether no gate is closed.
+impl<T> GateList<T> {
+    /// Whether there are no closed gates.
     pub fn is_empty(&self) -> bool {
-        self.shut.is_empty()
+        self.closed.is_empty()
     }
 
-    /// What the closed gates hold beside output, the oldest first.
-    pub fn rests(&self) -> impl Iterator<Item = &T> {
-        self.shut.iter().map(|gate| &gate.rest)
+    /// The payloads of the closed gates, the oldest first.
+    pub fn payloads(&self) -> impl Iterator<Item = &T> {
+        self.closed.iter().map(|gate| &gate.payload)
     }
 
-    /// Adds a gate.
+    /// The number of closed gates that hold output of a connection.
+    #[cfg(debug_assertions)]
+    pub fn count_holding(&self, place: Place) -> usize {
+        let outputs = self.closed.iter().flat_map(|gate| &gate.outputs);
+        outputs.filter(|(holder, _)| *holder == place).count()
+    }
+
+    /// Adds a closed gate, which becomes the newest.
     pub fn push(&mut self, gate: Gate<T>) {
-        self.shut.push(gate);
+        self.closed.push(gate);
     }
 
-    /// Opens all gates whose condition holds.
+    /// Removes all gates for which `is_open` returns true, and returns what they release.
     pub fn open(&mut self, mut is_open: impl FnMut(&mut Gate<T>) -> bool) -> Opened<T> {
         let mut opened = Opened {
             outputs: Vec::new(),
-            rests: Vec::new(),
+            payloads: Vec::new(),
         };
-        let mut at = 0;
-        while at < self.shut.len() {
-            if !is_open(&mut self.shut[at]) {
-                at += 1;
+        let mut index = 0;
+        while index < self.closed.len() {
+            if !is_open(&mut self.closed[index]) {
+                index += 1;
                 continue;
             }
-            let Gate { outputs, rest } = self.shut.remove(at);
-            opened.rests.push(rest);
+            let Gate { outputs, payload } = self.closed.remove(index);
+            opened.payloads.push(payload);
             for (place, blocks) in outputs {
-                let mut older = self.shut[..at].iter_mut().rev();
+                let mut older = self.closed[..index].iter_mut().rev();
                 let held = older.find_map(|gate| {
                     let mut outputs = gate.outputs.iter_mut();
                     outputs.find(|(other, _)| *other == place)
                 });
                 let may_leave = match held {
-                    // An older gate holds output of this connection: that gate releases this output too.
-                    Some((_, to)) => {
-                        *to = blocks.max(*to);
+                    // An older gate still holds output of this connection, so it takes over these blocks too.
+                    Some((_, older_blocks)) => {
+                        *older_blocks = blocks.max(*older_blocks);
                         None
                     }
                     None => Some(blocks),
@@ -99,14 +109,14 @@ mod tests {
 
     #[test]
     fn output_waits_for_older_gates_of_its_own_connection_only() {
-        let mut gates = Gates::default();
-        for (rest, outputs) in [
+        let mut gates = GateList::default();
+        for (payload, outputs) in [
             (0, vec![(place(1), 1)]),
             (1, vec![(place(1), 2), (place(2), 1)]),
         ] {
-            gates.push(Gate { outputs, rest });
+            gates.push(Gate { outputs, payload });
         }
-        let opened = gates.open(|gate| gate.rest == 1);
+        let opened = gates.open(|gate| gate.payload == 1);
         assert_eq!(opened.outputs, [(place(1), None), (place(2), Some(1))]);
         let opened = gates.open(|_| true);
         assert_eq!(opened.outputs, [(place(1), Some(2))], "the later one too");
@@ -120,7 +130,7 @@ mod tests {
         const CONNECTIONS: u32 = 4;
         for seed in 0..300 {
             let mut random = Random::new(seed);
-            let mut gates = Gates::default();
+            let mut gates = GateList::default();
             let mut is_open = Vec::new();
             let mut blocks: Vec<Vec<usize>> = vec![Vec::new(); CONNECTIONS as usize];
             let mut left = vec![0; CONNECTIONS as usize];
@@ -139,13 +149,13 @@ mod tests {
                     }
                     gates.push(Gate {
                         outputs,
-                        rest: number,
+                        payload: number,
                     });
                 } else {
                     for open in &mut is_open {
                         *open |= random.below(4) == 0;
                     }
-                    for (place, to) in gates.open(|gate| is_open[gate.rest]).outputs {
+                    for (place, to) in gates.open(|gate| is_open[gate.payload]).outputs {
                         let left = &mut left[place.index as usize];
                         *left = to.unwrap_or(*left);
                     }

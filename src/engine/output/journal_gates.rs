@@ -1,7 +1,11 @@
-//! With `appendfsync always`: holds output on its client's core until the journal's watermark has passed what it may reveal.
+//! Journal gates hold a connection's output until the writes that it may reveal are durable, as `appendfsync always` promises.
 //!
-//! A gate is added at the point where the other policies send the output. All writes that it depends on have been appended by then, on
-//! whichever core, so the journal's last position covers them. Nothing before that point knows the policy.
+//! All cores append their writes to one journal, and each append has a *position*. The journal's thread syncs the appends, and then
+//! advances the *watermark*, which is the position up to which they are durable.
+//!
+//! A gate is added on the client's own core, at the point where the other fsync policies send the output. By then, every write that the
+//! output depends on has been appended, on whichever core it ran. So the gate only has to wait until the watermark reaches the journal's
+//! current position. Requests take the same routes as with the other policies.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,66 +24,88 @@ use slotwise_store::persistence::aof::journal::{Journal, ShardMask, mask_of};
 
 use crate::context::Context;
 use crate::core::Core;
-use crate::output::commit_gates::Gated;
+use crate::output::commit_gates::CommitGated;
 use crate::output::unaffected::{knows_no_data, read_slots};
 
-/// What a gate waits for.
+/// The condition of a journal gate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JournalWait {
-    /// The watermark has to reach this position.
+    /// The gate opens when the watermark reaches this position.
     Position(u64),
-    /// The position is fixed once this split transaction is committed, and a journal that is due has been opened.
+    /// The position is not known yet. It is determined when the split transaction with this number is committed, which means that all its
+    /// parts have been appended. After a change to `appendfsync always`, the journal must also have been opened.
     Commit(u64),
 }
 
-/// What waits behind a gate.
-pub(crate) enum Waiting {
-    /// The first `blocks` blocks of a connection's output. With `resumes`, its next requests wait too, which bounds the output.
+/// What a journal gate holds.
+pub(crate) enum JournalGated {
+    /// The first `blocks` blocks of a connection's output. If `resumes` is set, the connection also runs no requests until this gate
+    /// opens, which bounds its held output.
     Output {
         place: Place,
         blocks: u64,
         resumes: bool,
     },
-    /// Confirmations that the pushes behind earlier gates have been sent.
+    /// Acknowledgements for writers (`push_acks.rs`). They may be sent only after the pushes that earlier gates hold.
     PushAcks(Vec<Writer>),
-    /// Data for another server, which then has to pass a commit gate if there is a condition.
-    Outgoing(Option<Condition>, Gated),
+    /// Data for another server. If there is a condition, the data passes a commit gate with that condition next.
+    Outgoing(Option<Condition>, CommitGated),
 }
 
-/// The journal as one core sees it.
+/// A core's journal gates, and what it has yet to tell the journal's thread.
 #[derive(Default)]
 pub(crate) struct JournalGates {
-    /// Requests describe their replies. This follows the policy with a delay, which is safe.
+    /// Whether requests call `describe_reply`. This follows a change of the fsync policy with a delay, which is safe, because a reply
+    /// without a description waits for all shards.
     pub is_on: bool,
-    /// This core has appended since it last submitted the queue.
+    /// Whether this core has appended to the journal since its last call of `submit_journal`.
     pub has_appended: bool,
-    /// The clients whose writes have got a gate since then.
+    /// The number of writing clients that have been gated since the last call of `submit_journal`. The journal's thread uses it to decide
+    /// how long to collect appends.
     new_writers: usize,
     /// The closed gates, oldest first.
-    gates: Vec<(JournalWait, Waiting)>,
-    /// The lowest position and the oldest transaction for which anything on this core waits.
+    gates: Vec<(JournalWait, JournalGated)>,
+    /// The lowest journal position for which anything on this core waits.
     awaited_position: Option<u64>,
+    /// The oldest split transaction for whose commit a journal gate waits.
     pub awaited_commit: Option<u64>,
 }
 
 impl JournalGates {
-    /// Adds a gate.
-    pub fn push(&mut self, wait: JournalWait, waiting: Waiting) {
-        self.gates.push((wait, waiting));
+    /// Adds a closed gate.
+    pub fn push(&mut self, wait: JournalWait, gated: JournalGated) {
+        self.gates.push((wait, gated));
     }
 
-    /// A wait that ends no earlier than those of all gates; `None` if there are none.
+    /// A condition that is met no earlier than those of all closed gates, or `None` if there are no gates.
     pub fn last(&self) -> Option<JournalWait> {
-        self.gates.iter().map(|it| it.0).reduce(JournalWait::and)
+        self.gates
+            .iter()
+            .map(|(wait, _)| *wait)
+            .reduce(JournalWait::and)
+    }
+
+    /// What the closed gates hold, the oldest first.
+    #[cfg(debug_assertions)]
+    pub fn held(&self) -> impl Iterator<Item = &JournalGated> {
+        self.gates.iter().map(|(_, gated)| gated)
+    }
+
+    /// Whether the core has asked to be woken for a journal position or for the commit of a split transaction.
+    #[cfg(debug_assertions)]
+    pub fn awaits_wakeup(&self) -> bool {
+        self.awaited_position.is_some() || self.awaited_commit.is_some()
     }
 }
 
 impl JournalWait {
-    /// Whether this watermark ends the wait.
+    /// Whether the condition is met when the watermark has this value.
     pub fn is_over_at(self, watermark: u64) -> bool {
-        matches!(self, JournalWait::Position(it) if it <= watermark)
+        matches!(self, JournalWait::Position(position) if position <= watermark)
     }
 
+    /// Combines two conditions into one that is met no earlier than either. A `Commit` wins over a `Position`, because its own position
+    /// will be determined later.
     fn and(self, other: Self) -> Self {
         use JournalWait::{Commit, Position};
         match (self, other) {
@@ -90,43 +116,47 @@ impl JournalWait {
     }
 }
 
-fn lower(lowest: &mut Option<u64>, value: u64) {
-    *lowest = Some(lowest.map_or(value, |it| it.min(value)));
+/// Stores `value` in `lowest`, unless that already has a lower value.
+fn keep_minimum(lowest: &mut Option<u64>, value: u64) {
+    *lowest = Some(lowest.map_or(value, |current| current.min(value)));
 }
 
 impl Context {
+    /// The journal that all cores share.
     #[inline]
     pub fn journal(&self) -> &Journal {
         &self.observatory.snapshots.log.journal
     }
 
-    /// Whether the configuration asks for the journal.
+    /// Whether the configuration asks for the journal, which it does with `appendonly yes` and `appendfsync always`.
     #[inline]
     pub fn wants_journal(&self) -> bool {
         self.config.appendonly && self.config.appendfsync == AppendFsync::Always
     }
 
-    /// Whether output has to pass the journal's gates.
+    /// Whether output has to pass journal gates. After a change to another policy, that stays true until the journal is closed and all
+    /// its gates have opened.
     #[inline]
     pub fn uses_journal(&self) -> bool {
         self.wants_journal() || self.journal().is_open() || !self.journal_gates.gates.is_empty()
     }
 
-    /// Whether the logs are still written under the previous policy.
+    /// Whether the policy has changed to `always`, but the journal has not been opened yet.
     fn is_journal_due(&self) -> bool {
         !self.journal().is_open()
             && self.wants_journal()
             && self.observatory.snapshots.log.on.load(Relaxed)
     }
 
-    /// Whether writes have to wait for the journal to catch up.
+    /// Whether the journal's queue exceeds `aof-buffer-limit`, so that new writes have to wait.
     #[inline]
     pub fn is_journal_behind(&self) -> bool {
         self.journal_gates.is_on
             && self.journal().queued_bytes() as u64 > self.config.aof_buffer_limit
     }
 
-    /// Notes the shards on which the reply to an admitted command depends. `slot` is that of its key, if it has one.
+    /// Records in `exposure` the shards whose writes the reply to an admitted command may reveal, so that the reply waits only for those.
+    /// `slot` is the slot of the command's key, if it has one.
     #[inline(never)]
     pub fn describe_reply(
         &self,
@@ -135,21 +165,23 @@ impl Context {
         args: &Args<'_>,
         slot: Slot,
     ) {
-        let (spec, log) = (command.spec, &self.observatory.snapshots.log);
+        let spec = command.spec;
+        let log = &self.observatory.snapshots.log;
         let of_slot = |slot| mask_of(shard_of(slot, self.shards));
         let shards = if command.follows_links {
             ShardMask::MAX
         } else if command.has_one_key() {
             of_slot(slot)
         } else if knows_no_data(spec) {
-            // INFO counts keys, and a Sentinel detects a stalled disk by PING. But an operator needs them once the disk has failed.
+            // These commands read no keys, but some of them wait anyway: INFO reports key counts, and Sentinel detects a stalled disk by
+            // a late reply to PING. Once the disk has failed they do not wait, because an operator needs them.
             let has_failed =
                 log.trouble().is_some() || self.role.is_replica && log.is_stalled.load(Relaxed);
             let waits = !has_failed && (spec.docs.group == Group::Server || spec.name == "PING");
             if waits { ShardMask::MAX } else { 0 }
         } else {
             read_slots(spec, args).map_or(ShardMask::MAX, |slots| {
-                slots.into_iter().fold(0, |all, it| all | of_slot(it))
+                slots.into_iter().fold(0, |mask, slot| mask | of_slot(slot))
             })
         };
         exposure.add(1, shards);
@@ -157,21 +189,25 @@ impl Context {
             spec.flags.any(Flags::CHANGES) || spec.docs.group == Group::Transactions;
     }
 
-    /// Puts the output that a connection could send now behind a gate, unless all that it may reveal is durable.
+    /// Puts a connection's new output behind a journal gate, unless all writes that it may reveal are durable already.
     #[inline(never)]
     pub fn gate_until_durable(&mut self, connection: &mut Connection) {
-        let (exposure, place) = (connection.exposure, connection.place);
+        let exposure = connection.exposure;
+        let place = connection.place;
         let shards = exposure.shards(connection.commands);
-        // No journal is opened while the disk fails, and reads continue meanwhile.
+        // After a change to `always`, output waits until the journal has been opened. That cannot happen while the disk is failing, so
+        // reads do not wait in that case.
         let awaits_open = shards != 0
             && self.is_journal_due()
             && (exposure.may_write || self.observatory.snapshots.log.trouble().is_none());
-        let mut wait = match awaits_open || !self.links.commits.includes(exposure.commit) {
-            true => JournalWait::Commit(exposure.commit),
-            false => JournalWait::Position(self.journal().position_for(shards)),
+        let mut wait = if awaits_open || !self.links.commits.includes(exposure.commit) {
+            JournalWait::Commit(exposure.commit)
+        } else {
+            JournalWait::Position(self.journal().position_for(shards))
         };
-        let is_gated = connection.output.has_hold(Hold::Journal);
-        if is_gated {
+        // The gates of one connection must open in order, so the new gate also waits for the condition of the previous one.
+        let has_older_gate = connection.output.has_hold(Hold::Journal);
+        if has_older_gate {
             wait = wait.and(match connection.journal_position {
                 Some(position) => JournalWait::Position(position.get()),
                 None => JournalWait::Commit(exposure.commit),
@@ -179,11 +215,12 @@ impl Context {
         }
         if !connection.has_pending_output() {
             connection.exposure = Exposure::after(connection.commands);
-            connection.exposure.commit = exposure.commit; // its later gates must not open first
+            // Keep the transaction, so that a later gate of this connection cannot open before this one.
+            connection.exposure.commit = exposure.commit;
         }
         connection.journal_position = match wait {
             JournalWait::Position(position)
-                if !is_gated && position <= self.journal().watermark() =>
+                if !has_older_gate && position <= self.journal().watermark() =>
             {
                 return connection.output.skip_journal_gate();
             }
@@ -193,16 +230,14 @@ impl Context {
         if !connection.awaited_gates.is_any() {
             connection.timing.waits_since = ticks();
         }
-        let (blocks, resumes) = (
-            connection.output.add_journal_gate(),
-            !connection.awaited_gates.has(AwaitedGates::JOURNAL),
-        );
+        let blocks = connection.output.add_journal_gate();
+        let resumes = !connection.awaited_gates.has(AwaitedGates::JOURNAL);
         connection.awaited_gates.add(AwaitedGates::JOURNAL);
         self.journal_gates.new_writers += usize::from(exposure.may_write);
         self.counters().journal_waits.add(1);
         self.journal_gates.push(
             wait,
-            Waiting::Output {
+            JournalGated::Output {
                 place,
                 blocks,
                 resumes,
@@ -210,24 +245,24 @@ impl Context {
         );
     }
 
-    /// Fixes the position of a wait if that is possible, and makes sure that this core runs when the wait can continue. Everything that
-    /// this core has run must be appended.
+    /// Determines the position of a wait if that is possible by now, and arranges for this core to be woken when the wait can make
+    /// progress. All writes that this core has run must have been appended.
     pub fn watch_journal(&mut self, wait: &mut JournalWait) {
         if let JournalWait::Commit(commit) = *wait {
             let next = self.journal().watermark() + 1;
             if !self.links.commits.includes(commit) {
-                return lower(&mut self.journal_gates.awaited_commit, commit);
+                return keep_minimum(&mut self.journal_gates.awaited_commit, commit);
             } else if self.is_journal_due() {
-                return lower(&mut self.journal_gates.awaited_position, next);
+                return keep_minimum(&mut self.journal_gates.awaited_position, next);
             }
             *wait = JournalWait::Position(self.journal().position_for(ShardMask::MAX));
         }
         if let JournalWait::Position(position) = *wait {
-            lower(&mut self.journal_gates.awaited_position, position);
+            keep_minimum(&mut self.journal_gates.awaited_position, position);
         }
     }
 
-    /// After output was sent or gated: starts to commit what this core has appended or awaits.
+    /// Asks the journal's thread to sync what this core has appended or waits for. Call this after the output has been sent or gated.
     #[inline]
     pub fn submit_journal(&mut self) {
         let state = &self.journal_gates;
@@ -238,23 +273,26 @@ impl Context {
 
     #[inline(never)]
     fn submit_journal_now(&mut self) {
-        let (mut gates, mut blocked) = (std::mem::take(&mut self.journal_gates.gates), u64::MAX);
+        let mut gates = std::mem::take(&mut self.journal_gates.gates);
+        let mut oldest_uncommitted = u64::MAX;
         for (wait, _) in &mut gates {
-            // Other cores commit meanwhile, and a gate must not pass an older one with the same condition.
-            if !matches!(*wait, JournalWait::Commit(it) if it >= blocked) {
+            // Other cores can commit transactions during this loop. Once a gate has found its transaction uncommitted, skip the newer
+            // gates that wait for the same or a later one, so that they cannot overtake it.
+            if !matches!(*wait, JournalWait::Commit(commit) if commit >= oldest_uncommitted) {
                 self.watch_journal(wait);
             }
             if let JournalWait::Commit(commit) = *wait {
-                blocked = blocked.min(commit);
+                oldest_uncommitted = oldest_uncommitted.min(commit);
             }
         }
-        (self.journal_gates.gates, self.journal_gates.has_appended) = (gates, false);
+        self.journal_gates.gates = gates;
+        self.journal_gates.has_appended = false;
         let writers = std::mem::take(&mut self.journal_gates.new_writers);
         self.journal().submit(
             writers,
             self.journal_gates
                 .awaited_position
-                .map(|it| (self.index, it)),
+                .map(|position| (self.index, position)),
         );
     }
 
@@ -263,12 +301,12 @@ impl Context {
     pub fn is_journal_gate_due(&self) -> bool {
         self.journal_gates
             .awaited_position
-            .is_some_and(|it| it <= self.journal().watermark())
+            .is_some_and(|position| position <= self.journal().watermark())
     }
 }
 
 impl Core {
-    /// Releases what the watermark has passed.
+    /// Opens the journal gates whose positions the watermark has reached, and releases what they held.
     #[inline]
     pub(crate) fn open_journal_gates(&mut self) {
         if self.cx.is_journal_gate_due() {
@@ -279,8 +317,10 @@ impl Core {
     #[inline(never)]
     fn open_journal_gates_at(&mut self, watermark: u64) {
         self.cx.journal_gates.awaited_position = None;
-        let is_open = |(wait, waiting): &mut (JournalWait, Waiting)| {
-            let runs_script = matches!(waiting, Waiting::Output { place, .. } if self.clients.connections.is_being_served(*place));
+        let is_open = |gate: &mut (JournalWait, JournalGated)| {
+            let (wait, gated) = gate;
+            // The connection of a running script cannot be changed now, so its gates stay closed until the script has ended.
+            let runs_script = matches!(gated, JournalGated::Output { place, .. } if self.clients.connections.is_being_served(*place));
             wait.is_over_at(watermark) && !runs_script
         };
         let opened: Vec<_> = self
@@ -290,10 +330,11 @@ impl Core {
             .extract_if(.., is_open)
             .collect();
         let now = ticks();
-        for (_, waiting) in opened {
-            let (cx, clients) = (&mut self.cx, &mut self.clients);
-            match waiting {
-                Waiting::Output {
+        for (_, gated) in opened {
+            let cx = &mut self.cx;
+            let clients = &mut self.clients;
+            match gated {
+                JournalGated::Output {
                     place,
                     blocks,
                     resumes,
@@ -310,11 +351,11 @@ impl Core {
                     }
                     clients.put_back(cx, connection);
                 }
-                Waiting::PushAcks(writers) => clients.outbox.acks.on_synced(writers),
-                Waiting::Outgoing(Some(condition), gated) => {
-                    cx.commit_gates.push_back((condition, gated))
+                JournalGated::PushAcks(writers) => clients.outbox.acks.on_synced(writers),
+                JournalGated::Outgoing(Some(condition), data) => {
+                    cx.commit_gates.push_back((condition, data))
                 }
-                Waiting::Outgoing(None, gated) => self.open_commit_gate(gated, true),
+                JournalGated::Outgoing(None, data) => self.open_commit_gate(data, true),
             }
         }
     }

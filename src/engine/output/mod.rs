@@ -1,12 +1,63 @@
-//! When a reply may leave.
+//! A reply's way out: when a reply may leave, and the code that holds it until then.
 //!
-//! - `round.rs`, `disk_gates.rs`, `gate_list.rs`: the wait for a slow disk or a split transaction
-//! - `journal_gates.rs`: the wait for the journal
-//! - `commit_gates.rs`, `dependencies.rs`: the wait for replicas
-//! - `push_acks.rs`: the wait for pushes
-//! - `confirmations.rs`: the wait for subscriptions
-//! - `unaffected.rs`: the replies that need not wait for a slow disk
-//! - `send.rs`: sends the replies
+//! # When a reply may leave
+//!
+//! A handler writes its reply into the connection's output buffer at once, but nothing is sent at once. A client that has seen a reply
+//! relies on it, so **a reply may leave only when everything that it reveals has been made as safe as the configuration promises, and
+//! everything that it must follow has left.** That holds for reads as well, because a GET can reveal another client's write.
+//!
+//! A condition that holds output is called a *gate*. Gates hold output, never a shard: the shards keep executing other requests. There are
+//! five kinds of gates. They are independent of each other, and output leaves when it has passed all that apply.
+//!
+//! | Gate | Applies | Opens when | File |
+//! |---|---|---|---|
+//! | disk gate | while an AOF is on a slow disk, or after a split transaction | the log data is written, and all shards have logged that transaction | `disk_gates.rs` |
+//! | journal gate | with `appendfsync always` | the journal has synced the writes, so that its *watermark* has passed them | `journal_gates.rs` |
+//! | commit gate | in lossless mode | the in-sync replicas have the writes, and the primary's lease is valid | `commit_gates.rs` |
+//! | push gate | to requests that cause messages or invalidations | the receivers' cores have sent those pushes | `push_acks.rs` |
+//! | subscription gate | to requests that change tracking or subscriptions | all shards know the change | `confirmations.rs` |
+//!
+//! All five use one mechanism. A connection's output (`net/output.rs`) is a sequence of numbered blocks. For each kind of gate, it stores
+//! the first block that is held (`net::Hold`), and only the blocks before all of these can be sent. So replies always leave in order.
+//! While its replies are held, a connection also runs no further requests (`net::AwaitedGates`), which bounds the memory that they take.
+//!
+//! Each iteration of the event loop (`Core::turn`) ends with two steps, which are both in `send.rs`:
+//!
+//! 1. `Core::log_changes` appends the iteration's writes to the AOF and the replication stream. It adds a disk gate if necessary.
+//! 2. `Core::send_replies` visits each connection that has new output. It adds journal and commit gates if necessary, and passes the
+//!    output that no gate holds to the ring, which is the core's interface to io_uring or epoll.
+//!
+//! A gate that opens in a later iteration puts its connections back on the list that the second step visits.
+//!
+//! # A GET
+//!
+//! 1. `Core::on_receive` gets the bytes, and `Core::run_input` (`request/pipeline.rs`) parses and plans the request.
+//! 2. If this core owns the key's shard, `Core::dispatch` runs the handler, which writes the reply into the output buffer. Otherwise the
+//!    request joins a batch and runs on the other shard. When the batch has returned, `Core::finish_batch` writes the reply.
+//! 3. `Connections::queue_output` puts the connection on the list of those with output.
+//! 4. With the default configuration no gate applies, so `Core::send_replies` passes the reply to the ring at the end of that iteration.
+//!
+//! # A SET with `appendfsync always`
+//!
+//! 1. The request takes the same way in. `Context::describe_reply` records on which shard its reply depends. The handler changes the
+//!    key, records the write as an *effect* in the shard, and writes `+OK` into the output buffer.
+//! 2. `Core::log_changes` appends the effect to the queue of the journal, which is shared by all cores. If the key is on another shard,
+//!    the core that ran the request has done this before it returned the reply.
+//! 3. `Core::send_replies` calls `Context::gate_until_durable`. The journal's position for that shard is beyond the watermark, so the
+//!    reply is put behind a journal gate. `Context::submit_journal` then starts the journal's thread, and the core serves other clients.
+//! 4. That thread writes the queued appends of all cores with one sync, advances the watermark, and wakes the cores that wait for it.
+//! 5. In its next iteration, the core calls `Core::open_journal_gates`, which releases the reply and resumes the connection.
+//!    `Core::send_replies` then passes the `+OK` to the ring.
+//!
+//! # Files
+//!
+//! - `send.rs`: the two steps at the end of an iteration, and the sends themselves. Start here
+//! - `disk_gates.rs`: disk gates. `round.rs` tracks whether they are in use, `gate_list.rs` opens them in a safe order, and
+//!   `unaffected.rs` finds the replies that need not wait for them
+//! - `journal_gates.rs`: journal gates
+//! - `commit_gates.rs`: commit gates. `dependencies.rs` finds out which writes a reply depends on
+//! - `push_acks.rs`: push gates
+//! - `confirmations.rs`: subscription gates
 
 pub(crate) mod commit_gates;
 mod confirmations;

@@ -1,16 +1,17 @@
-//! Holds back the reply to a write until clients that cache its key have been notified, and the reply to PUBLISH until the
-//! subscribers have been sent the message.
+//! Push gates hold the reply to a write until the clients that cache its key have been sent the invalidation. They also hold the reply to
+//! PUBLISH until the subscribers have been sent the message.
 //!
-//! A program may write over one connection and read from the cache of another: in Redis, the invalidation has been written when
-//! the reply comes. Here the caching client may belong to another core, which may sleep. So the core of the writing connection
-//! sends each such core a question behind the pushes. Until all have answered, the connection's replies are held back and it
-//! runs no more commands; requests that were read together wait once, not each for itself. That is also the backpressure on publishers.
+//! An application may write over one connection, and then read from a cache that another connection keeps up to date. In Redis, the
+//! invalidation has been written by the time the writer gets its reply. Here the caching client may belong to another core, so that order
+//! takes an exchange of messages:
 //!
-//! An invalidation for a client whose batch is running, or whose blocking command has been served, has to follow those replies, so
-//! the answer waits for them.
-//!
-//! When the answers are there, the replies are passed to the ring before the next requests run. These may change such keys again,
-//! and a client that goes on writing would otherwise never get a reply.
+//! 1. The writer's core sends an *acknowledgement request* to each receiving core, behind the pushes. It holds the writer's replies and
+//!    runs no more of its requests. Requests that were read together wait only once. This wait is also the backpressure on publishers.
+//! 2. Each receiving core sends the pushes to its clients, and acknowledges in its next iteration. If the pushes wait at a journal or
+//!    commit gate, so does the acknowledgement. It also waits for an invalidation that has to follow the reply to a batch or a blocking
+//!    command.
+//! 3. When all cores have acknowledged, the writer's replies are passed to the ring, and only then do its next requests run. Those could
+//!    close the gate again, so a client that keeps writing would otherwise never get a reply.
 
 use std::sync::Arc;
 
@@ -24,47 +25,57 @@ use slotwise_shard::pubsub::{Group, Tracker};
 use crate::clients::Clients;
 use crate::clients::outbox::Outbox;
 use crate::context::Context;
-use crate::output::commit_gates::Gated;
-use crate::output::journal_gates::Waiting;
+use crate::output::commit_gates::CommitGated;
+use crate::output::journal_gates::JournalGated;
 
-/// Cores by their numbers, each once.
+/// A set of cores, given by their indexes.
 type Cores = SmallVec<[u16; 4]>;
 
-/// Stands for the writers of an invalidation that several clients have caused.
+/// Used instead of a client ID for an invalidation that several clients have caused.
 pub const SEVERAL_WRITERS: u64 = u64::MAX;
 
-/// Pushes for which this core awaits, or owes, an acknowledgement.
+/// An invalidation that has to follow a reply which is still being computed for its receiver.
+#[derive(PartialEq, Eq)]
+struct DelayedInvalidation {
+    /// The ID of the client that caused the invalidation, or [`SEVERAL_WRITERS`].
+    writer: u64,
+    /// The connection that receives it.
+    receiver: Place,
+}
+
+/// The acknowledgements that this core waits for, and those that it owes.
 #[derive(Default)]
 pub(crate) struct PushAcks {
-    /// The client whose command has caused the last pushes.
+    /// The ID of the client whose command has caused the most recent pushes.
     client: u64,
-    /// Cores with clients that these concern.
+    /// The cores of the clients that receive those pushes.
     cores: Cores,
-    /// Groups whose cores are among them: each prefix counts its clients once, not for each key.
+    /// The tracked prefixes whose clients are already included in `cores`. This avoids visiting those clients again for each key.
     prefixes: Vec<Arc<Group>>,
-    /// Questions of connections of other cores. The pushes before them leave with this turn's output.
+    /// Writers whose pushes will be sent at the end of this iteration.
     asked: Vec<Writer>,
-    /// The same of the turn before, whose output has left.
+    /// Writers whose pushes were sent in the previous iteration, and who are acknowledged next.
     due: Vec<Writer>,
-    /// Questions whose pushes have passed the gate of an fsync.
+    /// Writers whose pushes have just passed their journal gates.
     synced: Vec<Writer>,
-    /// Questions whose pushes have passed their commit gates in this turn.
+    /// Writers whose pushes have just passed their commit gates.
     committed: Vec<Writer>,
-    /// Invalidations that wait for the end of a batch: the writer, and the connection with that batch.
-    late: Vec<(u64, Place)>,
-    /// Questions that wait for some of them, each with the connections that still have a batch.
+    /// The invalidations that wait for a reply to their receiver.
+    late: Vec<DelayedInvalidation>,
+    /// Writers whose acknowledgement waits for invalidations in `late`, each with the receivers that have not got theirs yet.
     delayed: Vec<(Writer, Vec<Place>)>,
-    /// Answers to connections of this core.
+    /// One entry for each acknowledgement that has arrived for a connection of this core.
     answers: Vec<Place>,
-    /// Connections whose replies are sent at the end of this turn. Then they go on.
+    /// Connections that have all their acknowledgements. They resume after their replies have been sent at the end of this iteration.
     released: Vec<Place>,
 }
 
 impl PushAcks {
-    /// A command of `client` has caused a push to a client of this core.
+    /// Records that a command of `client` has caused a push to a client of the core with the index `core`.
     pub fn note(&mut self, client: u64, core: u16) {
         if client == 0 {
-            return; // the key has expired or was evicted
+            // No client has caused this push, because the key has expired or was evicted. So nobody has to wait.
+            return;
         }
         if self.client != client {
             self.forget();
@@ -75,14 +86,15 @@ impl PushAcks {
         }
     }
 
-    /// The same for a tracking client. A client's own invalidations are written between its replies.
+    /// Records that a command of `client` has caused an invalidation for `tracker`. An invalidation for the writer's own connection needs
+    /// no acknowledgement, because it is written between that connection's replies.
     pub fn note_tracker(&mut self, client: u64, tracker: &Tracker) {
         if tracker.client != client || tracker.redirect.is_some() || tracker.bcast {
             self.note(client, tracker.redirect.unwrap_or(tracker.at).0);
         }
     }
 
-    /// The same for all clients that track a prefix.
+    /// Records that a command of `client` has caused an invalidation for all clients that track a prefix.
     pub fn note_prefix_trackers(&mut self, client: u64, prefix: &Arc<Group>) {
         let is_known = |known: &Arc<Group>| Arc::ptr_eq(known, prefix);
         if self.client == client && self.prefixes.iter().any(is_known) {
@@ -96,18 +108,19 @@ impl PushAcks {
         }
     }
 
+    /// Discards the recorded cores.
     fn forget(&mut self) {
         self.cores.clear();
         self.prefixes.clear();
     }
 
-    /// Whether a client has changed keys that others cache, and its connection does not wait for them yet.
+    /// Whether pushes have been recorded for which the writer has not requested acknowledgements yet.
     #[inline]
     pub fn is_noted(&self) -> bool {
         !self.cores.is_empty()
     }
 
-    /// Takes the cores with trackers that commands of `client` concern.
+    /// Takes the recorded cores that receive pushes caused by `client`.
     pub fn take(&mut self, client: u64) -> Cores {
         if self.client != client {
             return Cores::new();
@@ -116,51 +129,65 @@ impl PushAcks {
         std::mem::take(&mut self.cores)
     }
 
-    /// A connection wants to know when the pushes before its question have been passed on.
+    /// Handles an acknowledgement request. All pushes that the writer caused before it have already been delivered to this core.
     pub fn ask(&mut self, cx: &Context, writer: Writer) {
-        let is_own = |(by, _): &&(u64, Place)| *by == writer.client || *by == SEVERAL_WRITERS;
-        let late: Vec<Place> = self.late.iter().filter(is_own).map(|it| it.1).collect();
-        match late.is_empty() {
-            true => self.answer(cx, writer),
-            false => self.delayed.push((writer, late)),
+        let is_of_writer = |delayed: &&DelayedInvalidation| {
+            delayed.writer == writer.client || delayed.writer == SEVERAL_WRITERS
+        };
+        let delayed = self.late.iter().filter(is_of_writer);
+        let receivers: Vec<Place> = delayed.map(|delayed| delayed.receiver).collect();
+        if receivers.is_empty() {
+            self.answer(cx, writer);
+        } else {
+            self.delayed.push((writer, receivers));
         }
     }
 
+    /// Schedules the acknowledgement for a writer whose pushes are all in the output buffers of their receivers.
     fn answer(&mut self, cx: &Context, writer: Writer) {
-        match usize::from(writer.home) == cx.index && !cx.journal_gates.is_on {
-            true => self.answers.push(writer.place), // the pushes are sent together with its reply
-            false => self.asked.push(writer),
+        if usize::from(writer.home) == cx.index && !cx.journal_gates.is_on {
+            // The writer is on this core, so its reply can be sent in the same iteration as the pushes.
+            self.answers.push(writer.place);
+        } else {
+            self.asked.push(writer);
         }
     }
 
-    /// An invalidation that `writer` has caused waits for a reply to this connection.
+    /// Records that an invalidation caused by the client `writer` has to wait for a reply to the connection at `place`.
     pub fn delay(&mut self, writer: u64, place: Place) {
-        if !self.late.contains(&(writer, place)) {
-            self.late.push((writer, place));
+        let delayed = DelayedInvalidation {
+            writer,
+            receiver: place,
+        };
+        if !self.late.contains(&delayed) {
+            self.late.push(delayed);
         }
     }
 
-    /// That reply is written, or the connection has ended.
+    /// Called when the delayed invalidations for the connection at `place` have been written, or that connection has been closed.
+    /// Schedules the acknowledgements that waited only for them.
     pub fn end_delay(&mut self, cx: &mut Context, place: Place) {
-        self.late.retain(|(_, late)| *late != place);
-        for (writer, mut late) in std::mem::take(&mut self.delayed) {
-            late.retain(|late| *late != place);
-            cx.poll_again(late.is_empty());
-            match late.is_empty() {
-                true => self.answer(cx, writer),
-                false => self.delayed.push((writer, late)),
+        self.late.retain(|delayed| delayed.receiver != place);
+        for (writer, mut receivers) in std::mem::take(&mut self.delayed) {
+            receivers.retain(|receiver| *receiver != place);
+            cx.poll_again(receivers.is_empty());
+            if receivers.is_empty() {
+                self.answer(cx, writer);
+            } else {
+                self.delayed.push((writer, receivers));
             }
         }
     }
 
-    /// Called after this turn's output was sent or gated. Answers wait for the gates, which may hold their pushes.
+    /// Called after this iteration's output has been sent or gated. A journal or commit gate may hold the pushes, so the acknowledgements
+    /// that are due are queued behind the newest gate of each kind.
     #[inline]
     pub fn follow_gates(&mut self, cx: &mut Context) {
         if !self.due.is_empty()
             && let Some(wait) = cx.journal_gates.last()
         {
             cx.journal_gates
-                .push(wait, Waiting::PushAcks(std::mem::take(&mut self.due)));
+                .push(wait, JournalGated::PushAcks(std::mem::take(&mut self.due)));
         }
         if !self.synced.is_empty() {
             self.due.append(&mut self.synced);
@@ -169,8 +196,10 @@ impl PushAcks {
         if let Some(&(condition, _)) = cx.commit_gates.back()
             && !self.due.is_empty()
         {
-            cx.commit_gates
-                .push_back((condition, Gated::PushAcks(std::mem::take(&mut self.due))));
+            cx.commit_gates.push_back((
+                condition,
+                CommitGated::PushAcks(std::mem::take(&mut self.due)),
+            ));
         }
         if !self.committed.is_empty() {
             self.due.append(&mut self.committed);
@@ -178,29 +207,29 @@ impl PushAcks {
         }
     }
 
-    /// The pushes before these questions no longer wait for an fsync.
+    /// Called when the journal gate that held the acknowledgements for these writers has opened.
     pub fn on_synced(&mut self, writers: Vec<Writer>) {
         self.synced.extend(writers);
     }
 
-    /// The commit gates of these questions have opened.
+    /// Called when the commit gate that held the acknowledgements for these writers has opened.
     pub fn on_committed(&mut self, writers: Vec<Writer>) {
         self.committed.extend(writers);
     }
 
-    /// Other cores have passed on the pushes that these connections have caused.
+    /// Handles acknowledgements from another core for the connections at these places.
     pub fn receive(&mut self, places: Vec<Place>) {
         self.answers.extend(places);
     }
 
-    /// Whether there is something to do at the end of this turn.
+    /// Whether `exchange_acks` has anything to do.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        let questions = self.asked.len() + self.synced.len() + self.due.len();
-        self.is_noted() || questions > 0 || !self.answers.is_empty()
+        let requests = self.asked.len() + self.synced.len() + self.due.len();
+        self.is_noted() || requests > 0 || !self.answers.is_empty()
     }
 
-    /// Whether connections go on when this turn's replies have been sent.
+    /// Whether any connections are to resume after this iteration's replies have been sent.
     #[inline]
     pub fn has_released(&self) -> bool {
         !self.released.is_empty()
@@ -208,14 +237,16 @@ impl PushAcks {
 }
 
 impl Outbox {
-    /// Holds back a connection until these cores have passed on the pushes that they have been sent.
+    /// Requests an acknowledgement from each of these cores, and holds the connection's output until all have arrived.
     #[cold]
     pub fn await_acks(&mut self, cx: &Context, connection: &mut Connection, cores: &[u16]) {
         if connection.client.primary {
-            return; // a replica's clients wait for nobody who has written to the primary
+            // The writer is a client of the primary and gets its reply from there, so holding the replication stream would not help.
+            return;
         }
         if cx.shards == 1 {
-            return; // they are written before the reply
+            // With one shard, the pushes are always written before the reply.
+            return;
         }
         let writer = Writer {
             home: cx.index as u16,
@@ -232,12 +263,13 @@ impl Outbox {
 }
 
 impl Clients {
-    /// Near the end of a turn: answers the questions of the turn before, and releases the replies of connections that have all
-    /// answers.
+    /// Called just before the replies are sent. Sends the acknowledgements that are due, and opens the gates of the connections that have
+    /// received all of theirs.
     #[cold]
     pub fn exchange_acks(&mut self, cx: &mut Context) {
         if !cx.scripting.runs() {
-            self.outbox.acks.forget(); // the client is served by another core, which asks all
+            // Cores that are still recorded belong to a writer on another core, which requests its acknowledgements from there.
+            self.outbox.acks.forget();
         }
         for writer in std::mem::take(&mut self.outbox.acks.due) {
             cx.send(writer.home.into(), CoreMessage::PushAck(vec![writer.place]));
@@ -247,7 +279,8 @@ impl Clients {
         cx.poll_again(!self.outbox.acks.due.is_empty());
         for place in std::mem::take(&mut self.outbox.acks.answers) {
             if self.connections.is_being_served(place) {
-                self.outbox.acks.answers.push(place); // its script is running
+                // The connection is running a slow script, so the acknowledgement is kept until that script has ended.
+                self.outbox.acks.answers.push(place);
             } else if let Some(mut connection) = self.connections.take(place) {
                 connection.missing_acks -= 1;
                 if connection.missing_acks == 0 {
@@ -259,7 +292,7 @@ impl Clients {
         }
     }
 
-    /// Lets connections go on whose replies have just been passed to the ring.
+    /// Resumes the connections whose push gates have opened, now that their replies have been passed to the ring.
     #[cold]
     pub fn resume_acknowledged(&mut self, cx: &mut Context) {
         for place in std::mem::take(&mut self.outbox.acks.released) {

@@ -1,37 +1,42 @@
-//! A round of log writes, and whether its replies may be sent when it ends.
+//! Tracks the current round of log writes, and whether disk gates are in use.
 //!
-//! A core writes its logs once per round, before it sends replies. The replies are *gated* while they can depend on data that is not
-//! written or committed yet (`disk_gates.rs`).
+//! A *round* is the period between two calls of `Core::log_changes`. There is at least one in each event-loop iteration. Normally the
+//! replies of a round are sent when it ends. If they may depend on log data that is not written yet, or on a split transaction that is not
+//! committed yet, the core starts *gating*: the output of all its connections is held until `disk_gates.rs` releases it.
 
 use crate::net::Connection;
 use slotwise_shard::mesh::Commits;
 
+/// Whether the output of this core's connections has to pass disk gates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Gating {
+    /// Output is sent without a disk gate.
     #[default]
     Off,
-    /// It began in this round, so the output of some connections is not gated yet.
+    /// Gating has begun in this round, and the disk hold has not been placed on all connections yet.
     Starting,
+    /// All connections have the disk hold.
     On,
 }
 
-/// See the module documentation.
+/// The current round of one core.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
+    /// The number of rounds that have ended.
     ended: u64,
-    /// The split transaction on whose commit this round's replies depend; zero for none.
+    /// The number of the split transaction that must be committed before this round's replies leave, or zero if there is none.
     commit: u64,
     gating: Gating,
 }
 
 impl Round {
-    /// The number of the current round, from 1.
+    /// The number of the current round. The first round has the number 1.
     #[inline]
     pub fn number(&self) -> u64 {
         self.ended + 1
     }
 
-    /// Notes that a connection has made writes in this round which its later ones must follow.
+    /// Records that a connection has written in this round. Its later writes to other shards must not be logged before these.
     #[inline]
     pub fn note_writes(&self, connection: &mut Connection) {
         connection.unlogged.note(self.number(), self.commit);
@@ -43,53 +48,55 @@ impl Round {
         self.commit = self.commit.max(commit);
     }
 
-    /// That transaction; zero for none.
+    /// The split transaction that this round's replies wait for, or zero if there is none.
     pub fn commit(&self) -> u64 {
         self.commit
     }
 
-    /// Takes that dependency, for replies that wait for it elsewhere.
+    /// Returns the split transaction that this round's replies wait for, and removes it from the round. The caller takes over the duty to
+    /// hold the replies until it is committed.
     #[inline]
     pub fn take_commit(&mut self) -> u64 {
         std::mem::take(&mut self.commit)
     }
 
-    /// Ends the round. True if its replies have to wait for a commit.
+    /// Ends the round. If its replies depend on a split transaction that is not committed, starts gating and returns true.
     #[inline]
     pub fn end(&mut self, commits: &Commits) -> bool {
         self.ended += 1;
         let must_wait = !commits.includes(self.commit);
-        match must_wait {
-            true => self.begin_gating(),
-            false => self.commit = 0,
+        if must_wait {
+            self.begin_gating();
+        } else {
+            self.commit = 0;
         }
         must_wait
     }
 
-    /// Whether replies wait behind gates.
+    /// Whether output has to pass disk gates.
     #[inline]
     pub fn is_gating(&self) -> bool {
         self.gating != Gating::Off
     }
 
-    /// Whether they do, but the output of some connections is not gated yet.
-    pub fn is_ungated(&self) -> bool {
+    /// Whether gating has begun in this round, so that some connections do not have the disk hold yet.
+    pub fn is_starting_to_gate(&self) -> bool {
         self.gating == Gating::Starting
     }
 
-    /// Gates replies from the end of this round on.
+    /// Starts gating. It takes effect at the end of this round, before any output is sent.
     pub fn begin_gating(&mut self) {
         if self.gating == Gating::Off {
             self.gating = Gating::Starting;
         }
     }
 
-    /// Notes that the output of all connections is gated.
-    pub fn all_gated(&mut self) {
+    /// Records that the disk hold has been placed on all connections.
+    pub fn note_all_gated(&mut self) {
         self.gating = Gating::On;
     }
 
-    /// Sends replies at once again.
+    /// Stops gating, so that output is sent without a disk gate again.
     pub fn end_gating(&mut self) {
         self.gating = Gating::Off;
     }
@@ -102,18 +109,21 @@ mod tests {
 
     #[test]
     fn replies_are_gated_only_if_their_transaction_is_uncommitted_when_the_round_ends() {
-        let (mut round, commits) = (Round::default(), Commits::default());
+        let mut round = Round::default();
+        let commits = Commits::default();
         let all = <[Commit; 5]>::default();
         all.iter().for_each(|commit| commits.begin(commit));
-        all[..4].iter().for_each(|it| _ = commits.logged(it, 1));
+        all[..4]
+            .iter()
+            .for_each(|commit| _ = commits.logged(commit, 1));
         round.depend_on_commit(4);
         assert!(!round.end(&commits) && !round.is_gating());
         assert_eq!((round.number(), round.commit()), (2, 0));
         round.depend_on_commit(5);
         round.depend_on_commit(4);
-        assert!(round.end(&commits) && round.is_ungated());
-        round.all_gated();
-        assert!(round.end(&commits) && round.is_gating() && !round.is_ungated());
+        assert!(round.end(&commits) && round.is_starting_to_gate());
+        round.note_all_gated();
+        assert!(round.end(&commits) && round.is_gating() && !round.is_starting_to_gate());
         assert_eq!(round.take_commit(), 5);
     }
 }

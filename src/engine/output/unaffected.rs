@@ -1,4 +1,11 @@
 //! Finds the replies that need not wait for a slow disk.
+//!
+//! While a log is slow, disk gates would hold every reply of a round. A reply is *unaffected*, and leaves at once, if it reveals no
+//! unwritten data. That is the case for a command that uses no data (PING, CONFIG GET, CLIENT, INFO), and for a read of hash slots whose
+//! changes are all written. Such slots are called *clean*.
+//!
+//! Each such command is recorded in `Connection::unaffected` before it runs. At the end of the round, the connection's output is released
+//! if all its commands were recorded and all the recorded slots are clean. So a command that nothing records waits, which is safe.
 
 use smallvec::{SmallVec, smallvec};
 
@@ -13,7 +20,8 @@ use slotwise_shard::mesh::fragment::Fragment;
 
 use crate::context::{Context, Held};
 
-/// Before a command runs while some logs are slow: notes which slots its reply depends on, if they are few.
+/// Called before a command runs while a log is slow. Records the command and its slots if it uses no data, or only reads slots of the
+/// home shard. `slot` is the slot of its first key.
 #[cold]
 pub fn note_read(
     cx: &Context,
@@ -25,14 +33,14 @@ pub fn note_read(
     if connection.batch.is_some() {
         return;
     }
-    let is_own = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
+    let is_on_home_shard = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
     let slots = match command.spec.run {
         Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(smallvec![slot]),
         _ if knows_no_data(command.spec) => Some(SmallVec::new()),
         _ => read_slots(command.spec, args),
     };
     if let Some(slots) = slots
-        && slots.iter().all(is_own)
+        && slots.iter().all(is_on_home_shard)
         && is_unaffected(cx, connection)
         && let Some(unaffected) = &mut connection.unaffected
     {
@@ -41,7 +49,7 @@ pub fn note_read(
     }
 }
 
-/// The same for a read of keys on several shards, all of which are held.
+/// Records a read of keys on several shards, which are all in `held`, if all its slots are clean.
 #[cold]
 pub fn note_read_of(
     cx: &Context,
@@ -58,16 +66,18 @@ pub fn note_read_of(
     if let Some(slots) = read_slots(command.spec, args)
         && slots.iter().all(|&slot| is_clean_in(slot))
     {
-        let others = u64::from(connection.unaffected.is_some());
+        let has_record = u64::from(connection.unaffected.is_some());
         if is_unaffected(cx, connection)
             && let Some(unaffected) = &mut connection.unaffected
         {
-            unaffected.noted += others; // the first read is among the earlier commands
+            // The read has already been counted in `connection.commands`. A record that was created just now therefore includes it, and
+            // only an older record has to count it.
+            unaffected.noted += has_record;
         }
     }
 }
 
-/// Before a request is refused: an error such as MISCONF depends on no data, so it must not wait for the disk.
+/// Called before a request is refused. An error such as MISCONF reveals no data, so it must not wait for the disk or the journal.
 pub fn note_refusal(cx: &Context, connection: &mut Connection) {
     connection.exposure.add(0, 0);
     if cx.restrictions.notes_reads && connection.batch.is_none() {
@@ -75,49 +85,50 @@ pub fn note_refusal(cx: &Context, connection: &mut Connection) {
     }
 }
 
-/// Whether all output that this connection still has to get is independent of unwritten data.
+/// Whether a connection's unsent output so far is independent of unwritten data. If it is, this starts the record for its next commands.
+/// Subscribers and tracking clients never qualify, because a push can reveal any write.
 pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
     if connection.unaffected.is_some() {
         return true;
     }
     let client = &connection.client;
-    let is_owed = connection.output.has_held(Hold::Disk, 0)
-        || (cx.round.is_ungated() && connection.output.has_more());
-    if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
+    let has_waiting_output = connection.output.has_held(Hold::Disk, 0)
+        || (cx.round.is_starting_to_gate() && connection.output.has_more());
+    if has_waiting_output || client.subscriptions.is_some() || client.tracking.is_some() {
         return false;
     }
     connection.unaffected.insert(Box::default()).commands = connection.commands;
     true
 }
 
-/// Whether this turn's replies to a connection depend only on slots whose changes are all written. `own` is the shard of this
-/// core, unless it is lent.
-pub fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool {
+/// Ends a connection's record, and returns whether all its replies in this round are unaffected. `home` is the home shard, or `None`
+/// while it is lent.
+pub fn take_unaffected(connection: &mut Connection, home: Option<&Shard>) -> bool {
     let Some(unaffected) = connection.unaffected.take() else {
         return false;
     };
     connection.commands == unaffected.commands + unaffected.noted
-        && unaffected.slots.iter().all(|&slot| is_clean(own, slot))
+        && unaffected.slots.iter().all(|&slot| is_clean(home, slot))
 }
 
-/// The same for the requests of a fragment.
-pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandTable) -> bool {
+/// Whether all replies in a fragment that has run for another core are unaffected. `home` is the home shard, or `None` while it is lent.
+pub fn are_unaffected(fragment: &Fragment, home: Option<&Shard>, table: &CommandTable) -> bool {
     fragment.execs.is_empty()
-        && !fragment.sections[0].has(|it| it.blocked.is_some())
+        && !fragment.sections[0].has(|extras| extras.blocked.is_some())
         && fragment.shards.len() < 2
         && fragment.requests.iter().all(|request| {
             let spec = table.by_id(request.command).spec;
             match (spec.run, fragment.key(request)) {
                 (Run::Shard(_), Some(key)) => {
-                    spec.flags.has(Flags::READONLY) && is_clean(own, key.slot)
+                    spec.flags.has(Flags::READONLY) && is_clean(home, key.slot)
                 }
                 _ => read_slots(spec, &fragment.args(request))
-                    .is_some_and(|slots| slots.iter().all(|&slot| is_clean(own, slot))),
+                    .is_some_and(|slots| slots.iter().all(|&slot| is_clean(home, slot))),
             }
         })
 }
 
-/// Whether a command's reply depends only on the state of clients and the server.
+/// Whether a command's reply depends only on the state of clients and the server, and not on any key.
 pub fn knows_no_data(spec: &Command) -> bool {
     matches!(spec.run, Run::Client(_))
         && matches!(spec.docs.group, Group::Connection | Group::Server)
@@ -125,7 +136,8 @@ pub fn knows_no_data(spec: &Command) -> bool {
         || is_about_topology(spec)
 }
 
-/// Whether it is one of the cluster commands with which clients and operators get around a node whose disk has failed.
+/// Whether a command is one of the cluster commands that clients and operators need in order to route around a node whose disk has
+/// failed.
 pub fn is_about_topology(spec: &Command) -> bool {
     spec.docs.group == Group::Cluster
         && matches!(
@@ -149,7 +161,8 @@ pub fn is_about_topology(spec: &Command) -> bool {
         )
 }
 
-/// The slots of the keys that a command reads, if it does nothing but read and reply; else `None`.
+/// The slots of a command's keys, if it is a read that cannot block and is not a single-key command. Returns `None` for all other
+/// commands.
 pub fn read_slots(spec: &Command, args: &Args<'_>) -> Option<SmallVec<[Slot; 32]>> {
     let reads = matches!(spec.run, Run::Keys { .. } | Run::Plan(_, Extent::Keys))
         && spec.flags.has(Flags::READONLY)
@@ -164,8 +177,9 @@ pub fn read_slots(spec: &Command, args: &Args<'_>) -> Option<SmallVec<[Slot; 32]
     Some(slots.collect())
 }
 
-fn is_clean(own: Option<&Shard>, slot: Slot) -> bool {
-    own.is_some_and(|shard| {
+/// Whether all changes to a slot are written, and the shard has no uncommitted split transaction. Returns false without a shard.
+fn is_clean(home: Option<&Shard>, slot: Slot) -> bool {
+    home.is_some_and(|shard| {
         shard.uncommitted == 0 && shard.log.as_ref().is_none_or(|log| log.is_clean(slot))
     })
 }

@@ -41,8 +41,8 @@ use slotwise_store::persistence::aof::log::{
 use crate::clients::Clients;
 use crate::cluster::transfer;
 use crate::context::Context;
-use crate::output::disk_gates::{Arrival, Behind};
-use crate::output::gate_list::Gates;
+use crate::output::disk_gates::{Arrival, DiskWait};
+use crate::output::gate_list::GateList;
 use crate::persistence::reload::end_reload;
 use crate::persistence::slow_disk::defer_log;
 
@@ -70,7 +70,7 @@ pub(crate) struct Aof {
     pub(crate) arrivals: Vec<Arrival>,
     /// Answers for clients of other cores, to be sent at the end of the turn.
     pub(crate) mails: Vec<(usize, CoreMessage)>,
-    pub(crate) gates: Gates<Behind>,
+    pub(crate) gates: GateList<DiskWait>,
     /// Replies to other cores' requests that gates have released in this turn.
     pub(crate) released: Vec<Box<Fragment>>,
     /// Syncs under way, by their number.
@@ -86,7 +86,7 @@ impl Aof {
     /// Regular work for the logs.
     pub fn logs_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
         if self.slow || !self.gates.is_empty() {
-            self.gates_tick(cx, clients);
+            self.disk_gates_tick(cx, clients);
         }
         if cx.index == 0 && cx.config.has_bus() && cx.config.appendonly {
             self.position_tick(cx);
@@ -417,7 +417,7 @@ impl Aof {
                 false => std::mem::forget(shard), // the process ends, so the time to free it would be wasted
             }
         }
-        for position in self.gates.rests().flat_map(|rest| &rest.positions) {
+        for position in self.gates.payloads().flat_map(|payload| &payload.positions) {
             position.wait_until_written();
             if let Err(error) = position.file.sync_now(position.to) {
                 sync_failed(cx, &error);
