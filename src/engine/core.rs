@@ -97,6 +97,9 @@ pub struct Core {
     fresh_completions: Vec<Completion>,
     /// The counter of commands when the last turn ended.
     processed: u64,
+    /// The index of the connection whose invariants were checked last.
+    #[cfg(debug_assertions)]
+    pub(super) checked_index: usize,
 }
 
 impl Core {
@@ -145,6 +148,8 @@ impl Core {
             completions: VecDeque::new(),
             fresh_completions: Vec::new(),
             processed: 0,
+            #[cfg(debug_assertions)]
+            checked_index: 0,
         };
         core.configured();
         core.begin_turn();
@@ -177,9 +182,11 @@ impl Core {
             purge_if_due(self.cx.config.maxmemory, self.cx.clock.steady_ms());
         }
         self.count_turn();
+        #[cfg(debug_assertions)]
+        self.check_invariants();
     }
 
-    /// Writes and sends what the turn has brought.
+    /// Logs the writes of the turn, and sends its messages and replies. `output/mod.rs` explains when a reply may leave.
     pub(crate) fn end_turn(&mut self) {
         self.log_changes();
         self.send_messages();

@@ -20,6 +20,7 @@
 //! - `background.rs`: incremental work between requests; `sleep.rs`: parking and waking; `clock.rs`: the core's time
 //! - `claims.rs`: turns for background work on values that workers use
 //! - `search.rs`: backpressure and periodic work for search indexes
+//! - `invariants.rs`: what debug builds assert at the end of each iteration
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
 //! - `net/`: the state of one connection: its buffers, its pipeline batch, and what it waits for
 
@@ -34,6 +35,8 @@ mod core;
 mod drain;
 mod eviction;
 mod idle;
+#[cfg(debug_assertions)]
+mod invariants;
 mod messages;
 mod net;
 mod output;

@@ -49,6 +49,9 @@ pub(crate) struct Connections {
     pub spare_buffers: SpareBuffers,
     /// The sockets of replicas that this core watches, each with a place for its token.
     pub replicas: Vec<(Place, Arc<ReplicaSocket>)>,
+    /// The indexes of the connections that are taken out of their places, for `invariants.rs`.
+    #[cfg(debug_assertions)]
+    pub taken: Vec<u32>,
 }
 
 impl Connections {
@@ -88,7 +91,10 @@ impl Connections {
     /// Takes a connection out of its place to serve it.
     #[inline]
     pub fn take_at(&mut self, index: usize) -> Option<Box<Connection>> {
-        self.places.get_mut(index)?.take()
+        let slot = self.places.get_mut(index)?;
+        #[cfg(debug_assertions)]
+        self.taken.extend(slot.is_some().then_some(index as u32));
+        slot.take()
     }
 
     /// The same, if it is still the one that had this place.
@@ -96,7 +102,11 @@ impl Connections {
     pub fn take(&mut self, place: Place) -> Option<Box<Connection>> {
         let slot = self.places.get_mut(place.index as usize)?;
         match slot {
-            Some(connection) if connection.place == place => slot.take(),
+            Some(connection) if connection.place == place => {
+                #[cfg(debug_assertions)]
+                self.taken.push(place.index);
+                slot.take()
+            }
             _ => None,
         }
     }
@@ -105,6 +115,8 @@ impl Connections {
     #[inline]
     pub fn put(&mut self, connection: Box<Connection>) {
         let index = connection.place.index as usize;
+        #[cfg(debug_assertions)]
+        self.taken.retain(|&taken| taken as usize != index);
         self.places[index] = Some(connection);
     }
 
@@ -138,6 +150,8 @@ impl Connections {
     pub fn free_place(&mut self, place: Place) {
         self.generations[place.index as usize] = place.next().generation;
         self.free.push(place.index);
+        #[cfg(debug_assertions)]
+        self.taken.retain(|&taken| taken != place.index);
     }
 
     /// How many connections have output that can be sent.

@@ -54,7 +54,7 @@ pub(crate) struct Transactions {
     /// A transaction is fetching the shards that blocked clients of the reserved home shard need.
     pub(super) is_fetching: bool,
     /// This core is running a fragment of a split transaction.
-    pub(super) is_in_split: bool,
+    pub is_in_split: bool,
     /// Tasks whose transaction has been scheduled.
     pub(super) tasks: Vec<(Arc<Transaction>, AllShardsTask)>,
 }
