@@ -27,7 +27,12 @@ const PURE: &[&str] = &[
 ];
 
 /// The parts of those folders to which that rule does not apply.
-const IMPURE_PARTS: &[&str] = &["shard/maintenance/", "shard/mesh/", "shard/observe/", "shard/replication/"];
+const IMPURE_PARTS: &[&str] = &[
+    "shard/maintenance/",
+    "shard/mesh/",
+    "shard/observe/",
+    "shard/replication/",
+];
 
 /// What a pure module does not name.
 const IMPURE: &[&str] = &[
@@ -47,12 +52,24 @@ const IMPURE: &[&str] = &[
 
 /// Files in which `unsafe` may stand, each with its reason. All the rest is safe code.
 const UNSAFE: &[(&str, &str)] = &[
-    ("recovery/backup/memory.rs", "the global allocator of slotwise-dump"),
+    (
+        "recovery/backup/memory.rs",
+        "the global allocator of slotwise-dump",
+    ),
     ("foundation/base/accounting.rs", "the global allocator"),
-    ("foundation/base/address_space.rs", "the allocator's options and hooks"),
+    (
+        "foundation/base/address_space.rs",
+        "the allocator's options and hooks",
+    ),
     ("foundation/base/allocator.rs", "the allocator's controls"),
-    ("foundation/base/clock.rs", "the processor's time stamp counter"),
-    ("foundation/base/collate.rs", "the C library's orders of texts"),
+    (
+        "foundation/base/clock.rs",
+        "the processor's time stamp counter",
+    ),
+    (
+        "foundation/base/collate.rs",
+        "the C library's orders of texts",
+    ),
     (
         "foundation/structures/entry/shared.rs",
         "the layout of entries whose value other threads read",
@@ -63,15 +80,30 @@ const UNSAFE: &[(&str, &str)] = &[
     ),
     ("foundation/base/fault.rs", "a handler of signals"),
     ("foundation/base/relocate.rs", "moving allocations"),
-    ("foundation/base/simd.rs", "vector instructions, detected at run time"),
+    (
+        "foundation/base/simd.rs",
+        "vector instructions, detected at run time",
+    ),
     ("foundation/base/sys.rs", "system calls without a safe form"),
-    ("foundation/base/system.rs", "system calls without a safe form"),
-    ("foundation/base/test_mode.rs", "a constructor that runs before the unit tests"),
-    ("foundation/base/title.rs", "the memory of the process's arguments"),
+    (
+        "foundation/base/system.rs",
+        "system calls without a safe form",
+    ),
+    (
+        "foundation/base/test_mode.rs",
+        "a constructor that runs before the unit tests",
+    ),
+    (
+        "foundation/base/title.rs",
+        "the memory of the process's arguments",
+    ),
     ("bin/slotwise.rs", "a constructor that runs before `main`"),
     ("shard/mesh/inbox.rs", "a lock-free linked stack"),
     ("shard/mesh/parking.rs", "the cell in which a shard is lent"),
-    ("foundation/resp/encode.rs", "replies written into spare capacity"),
+    (
+        "foundation/resp/encode.rs",
+        "replies written into spare capacity",
+    ),
     ("io/ring/arena.rs", "memory that is received to"),
     ("io/ring/buffers.rs", "buffers that the kernel fills"),
     ("io/ring/completion.rs", "bytes in the memory of a ring"),
@@ -82,7 +114,10 @@ const UNSAFE: &[(&str, &str)] = &[
     ),
     ("io/ring/readiness.rs", "system calls without a safe form"),
     ("io/ring/syncs.rs", "system calls without a safe form"),
-    ("io/ring/uring.rs", "operations whose memory the kernel reads"),
+    (
+        "io/ring/uring.rs",
+        "operations whose memory the kernel reads",
+    ),
     ("io/ring/wake.rs", "system calls without a safe form"),
     (
         "script/environments.rs",
@@ -101,9 +136,18 @@ const UNSAFE: &[(&str, &str)] = &[
     ("script/stateful.rs", "an interpreter that changes threads"),
     ("io/tls/ffi.rs", "OpenSSL functions without a safe wrapper"),
     ("types/array/value/element.rs", "a tagged pointer"),
-    ("foundation/structures/blob.rs", "packed bytes in one allocation"),
-    ("foundation/structures/entry.rs", "key and value in one allocation"),
-    ("foundation/structures/entry/cold.rs", "the stub in that allocation"),
+    (
+        "foundation/structures/blob.rs",
+        "packed bytes in one allocation",
+    ),
+    (
+        "foundation/structures/entry.rs",
+        "key and value in one allocation",
+    ),
+    (
+        "foundation/structures/entry/cold.rs",
+        "the stub in that allocation",
+    ),
     (
         "foundation/structures/hyperloglog/dense.rs",
         "vector instructions, detected at run time",
@@ -117,10 +161,22 @@ const UNSAFE: &[(&str, &str)] = &[
         "foundation/structures/table/bucket.rs",
         "tags compared together; chains of nodes",
     ),
-    ("foundation/structures/table/growth.rs", "the buckets' memory"),
-    ("foundation/structures/unaligned.rs", "a box without alignment"),
-    ("types/vector/value/kernels.rs", "SIMD, detected at run time"),
-    ("foundation/structures/table/relocate.rs", "moving the buckets' memory"),
+    (
+        "foundation/structures/table/growth.rs",
+        "the buckets' memory",
+    ),
+    (
+        "foundation/structures/unaligned.rs",
+        "a box without alignment",
+    ),
+    (
+        "types/vector/value/kernels.rs",
+        "SIMD, detected at run time",
+    ),
+    (
+        "foundation/structures/table/relocate.rs",
+        "moving the buckets' memory",
+    ),
     (
         "foundation/structures/thin.rs",
         "a slice whose length lies before its bytes",
@@ -403,7 +459,10 @@ fn pure_modules_read_no_clock_no_entropy_no_file_and_no_socket() {
         for (number, line) in &source.code {
             for impure in IMPURE {
                 if has_word(line, impure) {
-                    problems.push(format!("{}:{number}: {impure} in a pure module", source.path));
+                    problems.push(format!(
+                        "{}:{number}: {impure} in a pure module",
+                        source.path
+                    ));
                 }
             }
         }

@@ -158,7 +158,7 @@ impl Core {
     #[inline]
     pub(crate) fn catch_up(&mut self) {
         let waited = self.cx.clock.last().saturating_sub(self.cx.cron.maintained);
-        if self.cx.observatory.scale.ns(waited) >= CATCH_UP_NS
+        if self.cx.server.observatory.scale.ns(waited) >= CATCH_UP_NS
             && self.cx.shard.is_some()
             && !self.cx.scripting.runs()
         {
@@ -175,7 +175,10 @@ impl Core {
         while self.has_pending_job() {
             for job in &JOBS {
                 if (job.is_pending)(self) {
-                    (job.step)(self, &Slice::unlimited(self.cx.observatory.scale).renewed());
+                    (job.step)(
+                        self,
+                        &Slice::unlimited(self.cx.server.observatory.scale).renewed(),
+                    );
                 }
             }
             if self.cx.shard.is_none() || ticks() >= until {
@@ -186,7 +189,7 @@ impl Core {
 
     /// Does the background work that is due.
     pub(crate) fn between_requests(&mut self) {
-        let (start, scale) = (ticks(), self.cx.observatory.scale);
+        let (start, scale) = (ticks(), self.cx.server.observatory.scale);
         let waited = start.saturating_sub(self.cx.cron.maintained);
         if self
             .cx
@@ -203,14 +206,14 @@ impl Core {
         if self.defrag.is_due(now) {
             let shard = cx.shard.as_deref_mut();
             self.defrag
-                .run(cx.index, shard, &cx.config, &cx.observatory, now);
+                .run(cx.index, shard, &cx.config, &cx.server, now);
         }
         limit_tracking(&mut self.cx);
         if self.clients.memory.are_limited() {
             self.clients.limit_clients(&mut self.cx);
         }
-        let rewrites = &self.cx.observatory.snapshots.log.rewrites;
-        let saves = &self.cx.observatory.snapshots.saves;
+        let rewrites = &self.cx.server.persistence.log.rewrites;
+        let saves = &self.cx.server.persistence.saves;
         if self.cx.index == 0 && rewrites.is_due() && !saves.is_saving() {
             self.cx.cron.next_ms = self.cx.clock.steady_ms(); // a rewrite was requested, and its client may be watching INFO
         }
@@ -257,7 +260,7 @@ impl Core {
             cx.shard.as_deref_mut(),
             !cx.restrictions.snapshot_memory_full,
         );
-        self.expiry.expire_some(shard, &cx.observatory, may_delete);
+        self.expiry.expire_some(shard, &cx.server, may_delete);
     }
 
     fn tick(&mut self) {
@@ -298,8 +301,13 @@ impl Core {
         self.exchange.trim();
         self.clients.connections.spare_buffers().trim();
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {
-            self.cx.observatory.hottest.publish(self.cx.index, keys);
             self.cx
+                .server
+                .observatory
+                .hottest
+                .publish(self.cx.index, keys);
+            self.cx
+                .server
                 .observatory
                 .hot_tags
                 .publish(self.cx.index, self.popular.tags());
@@ -321,7 +329,7 @@ fn limit_tracking(cx: &mut Context) {
         .tracking
         .exceeds(shard.config.tracking_table_max_keys)
     {
-        let tracked = |core: &usize| cx.observatory.core(*core).tracking_keys.get();
+        let tracked = |core: &usize| cx.server.observatory.core(*core).tracking_keys.get();
         match (0..cx.shards).max_by_key(tracked) {
             Some(core) if core != cx.index => cx.wake(core),
             _ => cx.cron.bring_forward(cx.clock.steady_ms() + TICK_MS),

@@ -17,10 +17,10 @@ use slotwise_dispatch::table::{CommandTable, commands};
 use slotwise_foundation::base::allocator::Allocation;
 use slotwise_foundation::config::Config;
 use slotwise_io::ring::Ring;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::CoreLink;
 use slotwise_shard::mesh::message::{CoreMessage, Role};
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::replication::commit::Dependency;
 use slotwise_shard::transaction::Transaction;
 use slotwise_shard::{Shard, ShardGuard, UnheldShard};
@@ -48,7 +48,7 @@ pub(crate) struct Context {
     pub shards: usize,
     pub ring: Ring,
     pub links: Arc<SharedLinks>,
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     /// The storage of cold values.
     pub tiers: Arc<Tiers>,
     /// Memory is above `maxmemory`, and demoting values will free some.
@@ -112,7 +112,7 @@ impl Context {
         shard: Box<Shard>,
         ring: Ring,
         links: Arc<SharedLinks>,
-        observatory: Arc<Observatory>,
+        server: Arc<ServerState>,
         users: Arc<Users>,
     ) -> Self {
         links.core(shard.index).set_wake(ring.wake_handle());
@@ -133,7 +133,7 @@ impl Context {
             pause: Pause::default(),
             slots: Slots::default(),
             member: Default::default(),
-            scripting: Scripting::new(observatory.scripts.clone(), links.shards()),
+            scripting: Scripting::new(server.scripts.clone(), links.shards()),
             shard: Some((*shard).into()),
             reserved_shard: None,
             mail: Mail::default(),
@@ -156,13 +156,13 @@ impl Context {
             allocation: Allocation::of_this_thread(),
             allocated_at_start: 0,
             links,
-            tiers: observatory.snapshots.tiers.clone(),
+            tiers: server.persistence.tiers.clone(),
             awaits_demotion: false,
-            observatory,
+            server,
         };
         context.allowance.configure(&context.config, context.shards);
-        context.role.is_replica = context.observatory.replication.is_replica.load(Relaxed);
-        context.restrictions.loading = context.observatory.snapshots.loading.blocks_data();
+        context.role.is_replica = context.server.replication.is_replica.load(Relaxed);
+        context.restrictions.loading = context.server.persistence.loading.blocks_data();
         context
     }
 
@@ -263,7 +263,7 @@ impl Context {
             steady_ms: self.clock.steady_ms(),
             config: &self.config,
             users: &self.users,
-            observatory: &self.observatory,
+            server: &self.server,
             scripting: self.scripting.scripts(),
         }
     }
@@ -272,7 +272,7 @@ impl Context {
     /// transaction. The task never sees an incomplete data set: it waits for the end of a load.
     pub fn begin_all_shards_task(&mut self, task: impl FnOnce(&mut Core, &mut Held) + 'static) {
         self.begin_task_despite_loading(|core, held| {
-            if !core.cx.observatory.snapshots.loading.blocks_data() {
+            if !core.cx.server.persistence.loading.blocks_data() {
                 return task(core, held);
             }
             let retry = |core: &mut Core, _: &mut Held| core.cx.begin_all_shards_task(task);
@@ -287,7 +287,7 @@ impl Context {
     ) {
         self.due_tasks.push(Box::new(|core, held| {
             // A script that was aborted at shutdown may have left partial changes, which must not be saved.
-            if !core.cx.observatory.snapshots.stopping.load(Relaxed) {
+            if !core.cx.server.persistence.stopping.load(Relaxed) {
                 task(core, held);
             }
         }));

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use slotwise_foundation::config::Config;
 use slotwise_io::ring::{Completion, Operation, Ring};
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::maintenance::{Defrag, Expiry};
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::transaction::SharedLinks;
 use slotwise_shard::{Popular, Shard};
 
@@ -55,7 +55,7 @@ pub struct CoreParts {
     /// Its links to the other cores.
     pub links: Arc<SharedLinks>,
     /// Counters.
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     /// The configuration.
     pub config: Arc<Config>,
     /// All users.
@@ -105,19 +105,13 @@ pub struct Core {
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
     pub fn new(mut parts: CoreParts, ring: Ring) -> Self {
-        parts.observatory.freeing.register(&parts.shard);
+        parts.server.observatory.freeing.register(&parts.shard);
         parts.shard.remover = Some(Box::new(remover(
             parts.links.locks.clone(),
-            parts.observatory.clone(),
+            parts.server.clone(),
             parts.cpus,
         )));
-        let mut cx = Context::new(
-            parts.shard,
-            ring,
-            parts.links,
-            parts.observatory,
-            parts.users,
-        );
+        let mut cx = Context::new(parts.shard, ring, parts.links, parts.server, parts.users);
         cx.config = parts.config;
         let mut core = Core {
             clients: Clients::default(),

@@ -112,7 +112,7 @@ impl Threshold {
 
     fn compute(&mut self, cx: &Context) -> u64 {
         *self = Threshold {
-            score: threshold(cx.observatory.cores().iter().map(published_scores)),
+            score: threshold(cx.server.observatory.cores().iter().map(published_scores)),
             reuses_left: (cx.shards - 1) / SHARDS_PER_REUSE,
             until_ms: cx.clock.steady_ms() + REUSE_MS,
         };
@@ -254,7 +254,7 @@ impl Memory {
     pub fn memory_configured(&mut self, cx: &mut Context, clients: &mut Clients) {
         // A replica does not evict. Its primary does, and sends the deletions.
         let is_exempt = cx.role.is_replica
-            && (cx.config.replica_ignore_maxmemory || cx.observatory.replication.is_lossless());
+            && (cx.config.replica_ignore_maxmemory || cx.server.replication.is_lossless());
         self.is_limited = cx.config.maxmemory > 0 && !is_exempt;
         cx.allowance.configure(&cx.config, cx.shards);
         self.tolerance = Tolerance::new(cx.shards);
@@ -332,7 +332,7 @@ impl Memory {
     /// The size of a large value is unknown. So while other writes wait, this core frees as much of such values as it has allocated
     /// since the last decision. As long as any are left, its writes therefore add no memory, and need no limit.
     fn free_in_advance(&self, cx: &Context) -> u64 {
-        let freeing = &cx.observatory.freeing;
+        let freeing = &cx.server.observatory.freeing;
         let mut known = freeing.get();
         if known.most == 0 {
             return 0;
@@ -340,7 +340,8 @@ impl Memory {
         let is_in_debt = || {
             self.room == Room::Later && cx.stored_balance().wrapping_sub(self.checked_at) as i64 > 0
         };
-        let shards = (0..cx.shards).filter(|it| cx.observatory.core(*it).freeing_most.get() > 0);
+        let shards =
+            (0..cx.shards).filter(|it| cx.server.observatory.core(*it).freeing_most.get() > 0);
         for values in shards.filter_map(|it| freeing.large_values(it)) {
             while is_in_debt() && values.free_some(FREE_ELEMENTS, |_| cx.publish_memory()) > 0 {}
             if !values.is_empty() {
@@ -448,7 +449,7 @@ impl Memory {
         (mut used, mut freeing): (u64, u64),
         emergency: u64,
     ) -> u64 {
-        let (limit, scale) = (cx.config.maxmemory, cx.observatory.scale);
+        let (limit, scale) = (cx.config.maxmemory, cx.server.observatory.scale);
         let goal = limit - headroom(limit);
         let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
         let (start, evicted_before) = (ticks(), shard.stats.evicted);
@@ -531,7 +532,8 @@ impl Memory {
         if shard.stats.evicted > evicted_before {
             let ms = scale.ns(ticks().wrapping_sub(start)) / 1_000_000;
             let (now, from_ms) = (cx.clock.unix_ms(), cx.config.latency_monitor_threshold_ms);
-            cx.observatory
+            cx.server
+                .observatory
                 .latency
                 .record("eviction-cycle", now, ms, from_ms);
         }
@@ -542,7 +544,7 @@ impl Memory {
     /// still qualifies and is awake.
     fn better_core(&mut self, cx: &Context, except: usize, own: u64) -> Option<usize> {
         let score_of = |index: usize| {
-            let core = cx.observatory.core(index);
+            let core = cx.server.observatory.core(index);
             let score = or_coldest(core.evict_score.get());
             (index != except && core.evictable.get() > 0 && score > own).then_some((score, index))
         };
@@ -556,7 +558,7 @@ impl Memory {
     /// Wakes the cores after shard `from` that have keys above the threshold, as many as the excess needs.
     fn delegate_to_colder(&mut self, cx: &mut Context, from: usize, excess: u64) {
         let is_cold = |core: &usize| {
-            let (keys, [top, ..]) = published_scores(cx.observatory.core(*core));
+            let (keys, [top, ..]) = published_scores(cx.server.observatory.core(*core));
             *core != cx.index && keys > 0 && top >= self.threshold.score
         };
         let cold = (from + 1..cx.shards).chain(0..from).filter(is_cold);
@@ -622,7 +624,7 @@ fn headroom(limit: u64) -> u64 {
 
 /// Whether a pause or a load keeps the server from evicting.
 fn is_paused(cx: &Context) -> bool {
-    cx.pause.until_ms() > cx.clock.steady_ms() || cx.observatory.snapshots.loading.blocks_data()
+    cx.pause.until_ms() > cx.clock.steady_ms() || cx.server.persistence.loading.blocks_data()
 }
 
 /// Whether this core and a shard agree on what may be evicted. Cores apply a CONFIG SET or a new role one by one, and check the limit
@@ -636,7 +638,7 @@ fn has_same_settings(cx: &Context, shard: &Shard) -> bool {
 /// Whether some shard has keys to evict, or has not yet counted them under the current policy.
 fn may_have_victims(cx: &Context) -> bool {
     let policy = cx.config.maxmemory_policy;
-    let mut shards = cx.observatory.cores().iter().take(cx.shards);
+    let mut shards = cx.server.observatory.cores().iter().take(cx.shards);
     shards.any(|core| match core.evictable_policy.get() == policy as u64 {
         true => core.evictable.get() > 0,
         false => policy != MaxmemoryPolicy::Noeviction,
@@ -654,8 +656,10 @@ fn time_limit_ns(tenacity: u8) -> u64 {
 
 /// An upper bound of the memory that workers and the shards other than `held` are about to release.
 fn freeing_bytes(cx: &Context, held: Option<&Shard>) -> u64 {
-    let own = held.map_or(0, |it| cx.observatory.core(it.index).freeing_most.get());
-    cx.observatory.freeing.get().most - own
+    let own = held.map_or(0, |it| {
+        cx.server.observatory.core(it.index).freeing_most.get()
+    });
+    cx.server.observatory.freeing.get().most - own
 }
 
 /// Memory that counts for eviction: without what is in flight, snapshot and AOF buffers, the backlog that only slow replicas need,
@@ -663,11 +667,11 @@ fn freeing_bytes(cx: &Context, held: Option<&Shard>) -> u64 {
 pub(super) fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();
     // Other threads change both sums meanwhile. Use the larger reading, so that freed buffers are not taken for data.
-    let uncounted = || cx.observatory.uncounted_memory() + clients.excess_of_clients(cx);
+    let uncounted = || cx.server.uncounted_memory() + clients.excess_of_clients(cx);
     let before = uncounted();
     #[cfg(test)]
     super::simulation::eviction::note_accounts(cx);
-    let used = cx.observatory.settled_memory();
+    let used = cx.server.observatory.settled_memory();
     used.saturating_sub(before.max(uncounted()))
 }
 
@@ -689,7 +693,7 @@ fn record_excess(cx: &Context, excess: u64) {
 /// Publishes a shard's key count and scores, and returns the score of its best candidate.
 fn publish_scores(cx: &Context, shard: &mut Shard) -> u64 {
     let (counters, best) = (
-        cx.observatory.core(shard.index),
+        cx.server.observatory.core(shard.index),
         shard.best_eviction_score(),
     );
     counters.evict_score.set(best);

@@ -360,7 +360,7 @@ impl Core {
             CoreAsk::CountClients => answer = CoreAnswer::Classes(self.clients.client_classes()),
             CoreAsk::Configure(config) => {
                 if self.cx.index == 0 && self.cx.config.appendonly && !config.appendonly {
-                    self.cx.observatory.snapshots.log.rewrites.unschedule();
+                    self.cx.server.persistence.log.rewrites.unschedule();
                 }
                 self.cx.config = config;
                 self.configured();
@@ -380,8 +380,8 @@ impl Core {
                 self.cx.slots.reset_later();
                 self.cx.refresh_home();
                 if self.cx.index == 0 {
-                    self.cx.observatory.replication.reset_counts();
-                    self.cx.observatory.scripts.reset_stats();
+                    self.cx.server.replication.reset_counts();
+                    self.cx.server.scripts.reset_stats();
                     self.cx.tiers.stats.reset();
                 }
             }
@@ -392,7 +392,7 @@ impl Core {
     /// Applies the configuration.
     pub(crate) fn configured(&mut self) {
         self.command_log
-            .configure(&self.cx.config, self.cx.observatory.scale);
+            .configure(&self.cx.config, self.cx.server.observatory.scale);
         self.cx.refresh_home();
         self.rewriting.switch_logs(&mut self.cx);
         self.cx.update_disk_trouble();
@@ -442,7 +442,7 @@ impl Core {
                     (keyspace.index(), keyspace.shards()),
                     (self.cx.index, self.cx.shards)
                 );
-                let load = self.cx.observatory.snapshots.loading.current();
+                let load = self.cx.server.persistence.loading.current();
                 assert_eq!(
                     load,
                     Some(Load::Startup),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use crate::net::{Awaited, Connection};
 use slotwise_dispatch::client::{Context as Invocation, FinishFn};
+use slotwise_dispatch::spec::Reveals;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::Reply;
@@ -18,7 +19,7 @@ use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;
 use crate::context::Context;
 use crate::core::Core;
-use crate::output::unaffected::{is_about_topology, is_unaffected};
+use crate::output::unaffected::is_unaffected;
 use crate::persistence::log::Aof;
 use crate::request::suspend::Continuation;
 use crate::transaction::multi::Exec;
@@ -263,7 +264,9 @@ impl Core {
         };
         if self.cx.restrictions.notes_reads
             && exec.is_none()
-            && requests.iter().all(|it| is_about_topology(it.command.spec))
+            && requests
+                .iter()
+                .all(|request| request.command.reveals == Reveals::Topology)
         {
             is_unaffected(&self.cx, &mut connection);
         }

@@ -8,6 +8,7 @@ use crate::net::{Awaited, Connection};
 use slotwise_dispatch::client::PlanFn;
 use slotwise_dispatch::distributed::{self, Network};
 use slotwise_dispatch::query::Reader;
+use slotwise_dispatch::spec::Behavior;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
@@ -15,8 +16,7 @@ use slotwise_search::catalog::Definition;
 use slotwise_search_commands::distributed::is_shared_change;
 use slotwise_search_commands::distributed::tick;
 use slotwise_search_commands::{
-    MERGE_WORDS, drop_index, is_drop, is_permitted, purge_batch, purged_by_merge,
-    will_delete_documents,
+    drop_index, is_permitted, purge_batch, purged_by_merge, will_delete_documents,
 };
 use slotwise_shard::Shard;
 use slotwise_shard::mesh::Place;
@@ -49,7 +49,7 @@ impl Context {
             Network {
                 map: map.clone(),
                 config: self.config.clone(),
-                observatory: self.observatory.clone(),
+                server: self.server.clone(),
             }
             .publish();
         }
@@ -60,13 +60,14 @@ impl Context {
         let local = shard
             .local_index(definition)
             .map_or(0, |it| it.0.index.len() as u64);
-        local.max(self.observatory.search_documents(definition.id)) > self.config.atomic_drop_max
+        local.max(self.server.observatory.search_documents(definition.id))
+            > self.config.atomic_drop_max
     }
 
     /// Throttles the writers of all cores if this shard needs that.
     pub(super) fn note_index_backlog(&self, shard: &Shard) {
         let (until, now_ms) = (
-            &self.observatory.indexing_behind_until_ms,
+            &self.server.indexing_behind_until_ms,
             self.clock.steady_ms(),
         );
         if shard.is_indexing_behind() && until.load(Relaxed) < now_ms + THROTTLE_MS / 2 {
@@ -80,7 +81,7 @@ impl Context {
         let is_throttled = self.shard.as_ref().is_some_and(|shard| shard.has_indexes())
             && connection.has_written
             && !connection.client.primary
-            && self.clock.steady_ms() < self.observatory.indexing_behind_until_ms.load(Relaxed);
+            && self.clock.steady_ms() < self.server.indexing_behind_until_ms.load(Relaxed);
         if is_throttled {
             THROTTLED_COMMANDS_MAX
         } else {
@@ -95,7 +96,7 @@ impl Core {
         self.cx.with_home(|cx, shard| {
             let begun = ticks();
             shard.index_changes(&|| cx.ns_since(begun) > 1_000_000);
-            cx.observatory.core(cx.index).indexes.publish(shard);
+            cx.server.observatory.core(cx.index).indexes.publish(shard);
             // The next tick publishes again, even if the last index is dropped before it.
             cx.cron.search_ms.get_or_insert(0);
         });
@@ -112,7 +113,7 @@ impl Core {
                 .allowance
                 .queries
                 .check_cursors(cx.clock.steady_ms());
-            cx.observatory.stalled_bytes.add(cx.index, change);
+            cx.server.observatory.stalled_bytes.add(cx.index, change);
         }
         if !self.migrations.is_idle() {
             distributed::expire_holds();
@@ -131,7 +132,7 @@ impl Core {
         let interval_ms = shard.catalog().indexes.len() / INDEXES_PER_MS;
         cx.cron.search_ms = shard.has_indexes().then_some(now_ms + interval_ms as i64);
         shard.pause_backfills(self.memory.is_exhausted());
-        cx.observatory.core(cx.index).indexes.publish(shard);
+        cx.server.observatory.core(cx.index).indexes.publish(shard);
         if cx.index == 0 {
             shard
                 .catalog()
@@ -167,10 +168,10 @@ impl Core {
         args: &Args<'_>,
     ) -> Option<Disposition> {
         let client = &connection.client;
-        let is_merge = command.spec.name.as_bytes() == MERGE_WORDS[0];
+        let is_merge = command.is(Behavior::MergesCatalog);
         if client.primary
             || args.db() != DB
-            || !(is_merge || is_drop(command.spec.name))
+            || !(is_merge || command.is(Behavior::DropsIndex))
             || is_shared_change(self.cx.slots.map(), client, command)
         {
             return None;

@@ -170,13 +170,13 @@ impl Simulation {
             has_acted |= self
                 .server
                 .disk
-                .finish_rewrite(&self.server.observatory.snapshots)?;
+                .finish_rewrite(&self.server.state.persistence)?;
         }
         if has_faults && has_acted {
             self.inject_faults()?;
         }
         let is_killing = self.killer.is_some_and(|it| self.clients[it].is_waiting());
-        if self.server.observatory.scripts.is_busy() && !is_killing && one_in(&mut self.random, 8) {
+        if self.server.state.scripts.is_busy() && !is_killing && one_in(&mut self.random, 8) {
             self.killer = Some(self.clients.len());
             self.connect(vec![vec![Op::kill_script()]], true);
             has_acted = true;

@@ -151,7 +151,7 @@ impl Core {
         let limit = limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()));
         let limit = limit.min(self.saving.next_step_in(&self.cx).unwrap_or(limit));
         let limit = limit.min(self.tiering.sleep_limit(&self.cx));
-        limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
+        limit.min(self.defrag.sleep_limit(self.cx.server.observatory.scale))
     }
 
     /// Puts the shard into its parking slot, announces that the core sleeps, and checks for work once more. False if there is some:

@@ -410,7 +410,7 @@ pub(super) fn can_demote(cx: &Context) -> bool {
 /// Whether the file is full, and the policy keeps making room in it.
 fn is_full_cache(cx: &Context) -> bool {
     cx.tiers.is_file_full()
-        && cx.observatory.sum(|core| core.evictable.get()) > 0
+        && cx.server.observatory.sum(|core| core.evictable.get()) > 0
         && cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction
 }
 
@@ -433,7 +433,7 @@ pub(super) fn data_memory(cx: &Context, used: u64) -> u64 {
         0
     };
     used.saturating_sub(
-        copies_memory(cx) + cx.observatory.stalled_bytes.get() + disk.backlog() as u64,
+        copies_memory(cx) + cx.server.observatory.stalled_bytes.get() + disk.backlog() as u64,
     ) + for_copies
 }
 
@@ -443,8 +443,13 @@ pub(super) fn shard_with_coldest_resident(cx: &Context, own: usize) -> Option<us
     if disk.is_full() || cx.tiers.small_bytes.load(Relaxed) > cx.config.maxmemory / SMALL_DIVISOR {
         return None;
     }
-    let scores =
-        (0..cx.shards).map(|it| (cx.observatory.core(it).resident_score.get(), it == own, it));
+    let scores = (0..cx.shards).map(|it| {
+        (
+            cx.server.observatory.core(it).resident_score.get(),
+            it == own,
+            it,
+        )
+    });
     scores.max().filter(|it| it.0 > 0).map(|it| it.2)
 }
 
@@ -462,7 +467,7 @@ pub(super) fn demote_keys(
 ) {
     cx.publish_memory();
     let is_memory_short =
-        cx.config.maxmemory > 0 && cx.observatory.settled_memory() > cx.config.maxmemory;
+        cx.config.maxmemory > 0 && cx.server.observatory.settled_memory() > cx.config.maxmemory;
     command.for_each_key(args, |key| {
         if let Some(shard) = shards.get(&key).filter(|_| !is_locked(cx, key.hashed())) {
             shard.demote_key(args.db(), &key, is_memory_short);

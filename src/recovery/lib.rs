@@ -77,8 +77,8 @@ use slotwise_store::persistence::position::Position;
 
 use own::Files;
 
-pub use choice::{Choice};
-use functions::{FunctionChange};
+pub use choice::Choice;
+use functions::FunctionChange;
 pub use skipped::Skipped;
 
 /// How often progress is logged while files are read.

@@ -62,13 +62,13 @@ mod stateful;
 mod store;
 mod structs;
 
-pub use analysis::{CallSite};
+pub use analysis::CallSite;
 pub use core_scripts::{CoreScripts, Known};
 pub use flags::{Flags, Shebang};
 pub use host::{Host, Pulse};
 pub use interpreter::{Call, Kind};
+use libraries::Function;
 pub use libraries::{Libraries, Library, Metadata};
-use libraries::{Function};
 pub use reach::{Length, STORED_BYTES_MIN};
 pub use store::{Running, Scripts, Sha};
 

@@ -40,11 +40,11 @@ mod text;
 mod vote;
 mod watch;
 
-use address::{Address};
+use address::Address;
 pub use own::{Action, Level, Surroundings, Turn};
 pub use scripts::Ending;
-pub use settings::{declare_the_same, host_names, is_sentinel_line};
 pub use settings::{SettingError, rewrite};
+pub use settings::{declare_the_same, host_names, is_sentinel_line};
 pub use state::Sentinel;
 pub use status::{PrimaryStatus, Status};
 pub use text::text;

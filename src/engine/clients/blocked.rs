@@ -356,7 +356,7 @@ fn count_served(cx: &Context, blocking: &Blocking) {
     let counters = cx.counters();
     let of_command = &counters.commands[usize::from(blocking.command.id)];
     counters.processed.add(1);
-    of_command.ran(0, cx.observatory.scale, cx.config.latency_tracking);
+    of_command.ran(0, cx.server.observatory.scale, cx.config.latency_tracking);
 }
 
 /// Removes a waiter from its keys: directly on the shards in `held`, by messages elsewhere.

@@ -81,7 +81,7 @@ impl ClientMemory {
         }
         if counted.bytes != bytes {
             let change = bytes.wrapping_sub(std::mem::replace(&mut counted.bytes, bytes));
-            cx.observatory.client_bytes.add(cx.index, change);
+            cx.server.observatory.client_bytes.add(cx.index, change);
         }
     }
 
@@ -91,8 +91,8 @@ impl ClientMemory {
         if !self.are_limited() {
             return 0;
         }
-        let may_close = || cx.observatory.sum(|core| core.largest_client.get()) > 0;
-        let bytes = cx.observatory.client_bytes.get();
+        let may_close = || cx.server.observatory.sum(|core| core.largest_client.get()) > 0;
+        let bytes = cx.server.observatory.client_bytes.get();
         let beyond = bytes.saturating_sub(self.limit);
         if beyond > 0 && may_close() { beyond } else { 0 }
     }
@@ -185,8 +185,10 @@ impl Clients {
 
     /// Closes the largest clients while all together take more than the limit.
     pub fn limit_clients(&mut self, cx: &mut Context) {
-        while self.memory.are_limited() && cx.observatory.client_bytes.get() > self.memory.limit {
-            let cores = cx.observatory.cores().iter();
+        while self.memory.are_limited()
+            && cx.server.observatory.client_bytes.get() > self.memory.limit
+        {
+            let cores = cx.server.observatory.cores().iter();
             let largest = cores
                 .enumerate()
                 .map(|(index, core)| (core.largest_client.get(), std::cmp::Reverse(index)))

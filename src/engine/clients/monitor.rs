@@ -196,8 +196,8 @@ impl CommandLog {
         spent: u64,
         bytes: usize,
     ) {
-        let scale = cx.observatory.scale;
-        let counters = cx.observatory.core(cx.index);
+        let scale = cx.server.observatory.scale;
+        let counters = cx.server.observatory.core(cx.index);
         counters.processed.add(1);
         counters.command_ticks.add(spent);
         counters.commands[usize::from(command.id)].ran(spent, scale, cx.config.latency_tracking);
@@ -223,7 +223,7 @@ pub fn write_slow_run(
         (&client.peer[..], &client.name[..])
     });
     let is_logged = trace::log(
-        &cx.observatory,
+        &cx.server,
         &cx.config,
         (cx.table.by_id(run.command), run.words),
         whose,

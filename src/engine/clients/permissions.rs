@@ -88,7 +88,7 @@ pub fn write_denial(
     }
     let mut client = client_line(client, facts, cx.clock.steady_ms());
     client.pop(); // its line end
-    cx.observatory.denials().record(
+    cx.server.observatory.denials().record(
         LogEntry {
             count: 1,
             reason,

@@ -8,11 +8,11 @@ use slotwise_dispatch::client::Client;
 use slotwise_dispatch::table::{self, Registered};
 use slotwise_foundation::config::{self, Config};
 use slotwise_io::ring::{Backend, Ring};
+use slotwise_shard::ServerState;
 use slotwise_shard::Shard;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::mesh::{Links, Place};
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::pubsub::{Outgoing, Topic, Tracker};
 use slotwise_shard::transaction::Work;
 
@@ -22,7 +22,7 @@ use crate::persistence::log::Aof;
 
 fn start() -> (Context, Clients) {
     let shard = Box::new(Shard::new(0, 2, Arc::new(Config::default()), 1));
-    let observatory = Observatory::new(2, table::commands().all().len(), 16, 0, String::new());
+    let server = ServerState::new(2, table::commands().all().len(), 16, 0, String::new());
     let (ring, users) = (
         Ring::new(Backend::Epoll).unwrap(),
         Users::new(b"", table::catalog()),
@@ -31,7 +31,7 @@ fn start() -> (Context, Clients) {
         shard,
         ring,
         Arc::new(Links::new(2)),
-        observatory.into(),
+        server.into(),
         users.into(),
     );
     (cx, Clients::default())
@@ -211,7 +211,7 @@ fn the_largest_client_is_evicted_first() {
         places.map(|it| stored(&mut clients, it).state.is_closed()),
         [false, true]
     );
-    assert!(cx.observatory.client_bytes.get() < 1 << 20);
+    assert!(cx.server.observatory.client_bytes.get() < 1 << 20);
 }
 
 #[test]

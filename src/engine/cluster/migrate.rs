@@ -176,7 +176,7 @@ impl Core {
                 is_fenced && (map.is_migrating(key_slot(key)) || map.is_split(key_slot(key)))
             })
             .map(|(map, _)| map.my_id());
-        let is_primary = !self.cx.observatory.replication.is_replica.load(Relaxed);
+        let is_primary = !self.cx.server.replication.is_replica.load(Relaxed);
         let slot = Arc::new(what.keys.front().map_or(0, |key| key_slot(key)));
         self.migrations.slots.retain(|it| it.strong_count() > 0);
         self.migrations.slots.push(Arc::downgrade(&slot));
@@ -337,7 +337,7 @@ impl Core {
         let args = migrating.args.args(connection.client.caller());
         self.command_log
             .ran_since(&mut self.cx, command, &args, begun, 0);
-        let length = self.cx.observatory.scale.ticks(SPIN_NS);
+        let length = self.cx.server.observatory.scale.ticks(SPIN_NS);
         self.migrations
             .spin
             .begin(begun, self.cx.clock.last(), length);

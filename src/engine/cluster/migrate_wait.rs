@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::net::Connection;
 use slotwise_commands::data::generic::key_copy::TRIES_UNLOCKED;
 use slotwise_dispatch::client::Queued;
+use slotwise_dispatch::spec::Behavior;
 use slotwise_dispatch::spec::Flags;
 use slotwise_foundation::base::clock::boot_ms;
 use slotwise_foundation::base::number::parse_i64;
@@ -107,7 +108,7 @@ fn migrated_keys(cx: &Context, queue: &[Queued], caller: Caller) -> Vec<(u32, Bo
                 for key in queued.command.distinct_keys(&args) {
                     keys.extend(databases.iter().map(|&db| (db, key.bytes.into())));
                 }
-            } else if &*queued.command.name == "select"
+            } else if queued.command.is(Behavior::Select)
                 && let Some(db) = parse_i64(args.get(1)).and_then(|it| u32::try_from(it).ok())
                 && db < cx.config.databases
                 && !databases.contains(&db)

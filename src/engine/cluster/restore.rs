@@ -43,7 +43,7 @@ impl Core {
         let mut restoring = known
             .filter(|known| known.is_of(payload))
             .unwrap_or_else(|| Box::new(Restoring::of(payload)));
-        let verify = !self.cx.observatory.snapshots.skip_checksums.load(Relaxed);
+        let verify = !self.cx.server.persistence.skip_checksums.load(Relaxed);
         let mut limits = Limits::of(&self.cx.config);
         if !args.caller.primary {
             limits = limits.within(self.cx.config.value_budget());

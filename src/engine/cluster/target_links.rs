@@ -118,7 +118,7 @@ impl TargetLinks {
         let (links, home, name) = (cx.links.clone(), cx.index, name.clone());
         let timeout = Duration::from_millis(timeout_ms.clamp(1, i64::from(i32::MAX)) as u64);
         // As in Redis, which takes it that keys move within a cluster.
-        let tls = cx.observatory.tls.get().filter(|_| cx.config.tls_cluster);
+        let tls = cx.server.tls.get().filter(|_| cx.config.tls_cluster);
         let connecting = move || {
             let link = connect(&name, timeout, tls.as_deref());
             let core = links.core(home);

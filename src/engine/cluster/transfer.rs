@@ -281,9 +281,9 @@ fn is_definition(batch: &Batch) -> bool {
         Err(commands()
             .for_effects()
             .find(args.get(0))
-            .map(|it| it.spec.name))
+            .map(|command| command.behavior))
     });
-    matches!(first, Err(Some("FT._RESTOREIFNX" | "FT.DICTADD")))
+    matches!(first, Err(Some(Behavior::PrecedesImportedKeys)))
 }
 
 fn apply_definition(core: &mut Core, held: &mut Held, batch: &Batch) {

@@ -113,7 +113,7 @@ impl Context {
     /// Resumes the waiting requests of all cores, as far as the allowance permits.
     pub fn grant_allowance(&mut self) {
         let (limit, now_ms) = (self.allowance.limit, self.clock.steady_ms());
-        let held = self.observatory.client_held_bytes.get() as usize;
+        let held = self.server.observatory.client_held_bytes.get() as usize;
         let mut granted = 0;
         while let Some(waiter) = self.links.allowance.grant(limit, held, now_ms) {
             let Waiter { core, place, bytes } = waiter;

@@ -20,7 +20,7 @@ impl Context {
     /// This core's counters.
     #[inline]
     pub fn counters(&self) -> &CoreCounters {
-        self.observatory.core(self.index)
+        self.server.observatory.core(self.index)
     }
 
     /// Counts requests of a client that are about to start.
@@ -91,7 +91,7 @@ impl Context {
     /// `control/replication/divergence.rs` for the consequences.
     #[cold]
     pub fn feed_failed(&self, command: &str, error: &ErrorReply) {
-        self.observatory.replication.diverged.store(true, Relaxed);
+        self.server.replication.diverged.store(true, Relaxed);
         self.counters().unexpected_errors.add(1);
         // The error text may repeat arguments.
         let text = match self.config.hide_user_data_from_log {
@@ -112,14 +112,17 @@ impl Context {
     /// Nanoseconds since this reading of the tick counter.
     #[inline]
     pub fn ns_since(&self, start: u64) -> u64 {
-        self.observatory.scale.ns(ticks().wrapping_sub(start))
+        self.server
+            .observatory
+            .scale
+            .ns(ticks().wrapping_sub(start))
     }
 
     /// Nanoseconds from the beginning of the turn to the end of its last command.
     #[inline]
     pub fn turn_ns(&self) -> u64 {
         let spent = self.clock.last().saturating_sub(self.clock.begun());
-        self.observatory.scale.ns(spent)
+        self.server.observatory.scale.ns(spent)
     }
 
     /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
@@ -166,7 +169,7 @@ impl Context {
     #[inline]
     pub fn publish_memory(&self) {
         let stored = self.stored_balance().wrapping_sub(self.allocated_at_start);
-        self.observatory.set_allocated(self.index, stored);
+        self.server.observatory.set_allocated(self.index, stored);
         self.counters().buffered.set(Buffered::of_this_thread());
     }
 
@@ -182,7 +185,7 @@ impl Context {
     /// Publishes a shard's counts for INFO and metrics. Called by the core that holds the shard, which is also charged for
     /// the memory that its work on the shard allocated or freed.
     pub fn publish_shard(&self, shard: &Shard) {
-        let counters = self.observatory.core(shard.index);
+        let counters = self.server.observatory.core(shard.index);
         let (expected, most) = (&counters.freeing_expected, &counters.freeing_most);
         let old = Freeing {
             expected: expected.get(),
@@ -191,11 +194,11 @@ impl Context {
         let new = shard.freeing();
         // Other cores must never see the memory of removed values without the estimate that covers it.
         if new.most > old.most {
-            self.observatory.freeing.replace(old, new);
+            self.server.observatory.freeing.replace(old, new);
             self.publish_memory();
         } else {
             self.publish_memory();
-            self.observatory.freeing.replace(old, new);
+            self.server.observatory.freeing.replace(old, new);
         }
         if new.most > 0 {
             shard.large_garbage().unpublished_bytes.store(0, SeqCst);

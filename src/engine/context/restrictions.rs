@@ -49,8 +49,8 @@ impl Context {
             ..
         } = self.role;
         // A local FLUSHALL would leave an in-sync replica without its data.
-        self.restrictions.read_only = is_replica
-            && (self.config.replica_read_only || self.observatory.replication.is_lossless());
+        self.restrictions.read_only =
+            is_replica && (self.config.replica_read_only || self.server.replication.is_lossless());
         self.restrictions.stale =
             is_replica && !link_is_up && !self.config.replica_serve_stale_data;
         self.update_restricted_flags();

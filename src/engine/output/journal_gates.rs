@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::net::{AwaitedGates, Connection, Exposure, Hold};
-use slotwise_dispatch::spec::{Flags, Group};
+use slotwise_dispatch::spec::{Flags, Group, Reveals};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::base::slot::{Slot, shard_of};
@@ -25,7 +25,7 @@ use slotwise_store::persistence::aof::journal::{Journal, ShardMask, mask_of};
 use crate::context::Context;
 use crate::core::Core;
 use crate::output::commit_gates::CommitGated;
-use crate::output::unaffected::{knows_no_data, read_slots};
+use crate::output::unaffected::read_slots;
 
 /// The condition of a journal gate.
 #[derive(Clone, Copy, Debug)]
@@ -125,7 +125,7 @@ impl Context {
     /// The journal that all cores share.
     #[inline]
     pub fn journal(&self) -> &Journal {
-        &self.observatory.snapshots.log.journal
+        &self.server.persistence.log.journal
     }
 
     /// Whether the configuration asks for the journal, which it does with `appendonly yes` and `appendfsync always`.
@@ -145,7 +145,7 @@ impl Context {
     fn is_journal_due(&self) -> bool {
         !self.journal().is_open()
             && self.wants_journal()
-            && self.observatory.snapshots.log.on.load(Relaxed)
+            && self.server.persistence.log.on.load(Relaxed)
     }
 
     /// Whether the journal's queue exceeds `aof-buffer-limit`, so that new writes have to wait.
@@ -166,18 +166,18 @@ impl Context {
         slot: Slot,
     ) {
         let spec = command.spec;
-        let log = &self.observatory.snapshots.log;
+        let log = &self.server.persistence.log;
         let of_slot = |slot| mask_of(shard_of(slot, self.shards));
         let shards = if command.follows_links {
             ShardMask::MAX
         } else if command.has_one_key() {
             of_slot(slot)
-        } else if knows_no_data(spec) {
+        } else if command.reveals_no_data() {
             // These commands read no keys, but some of them wait anyway: INFO reports key counts, and Sentinel detects a stalled disk by
             // a late reply to PING. Once the disk has failed they do not wait, because an operator needs them.
             let has_failed =
                 log.trouble().is_some() || self.role.is_replica && log.is_stalled.load(Relaxed);
-            let waits = !has_failed && (spec.docs.group == Group::Server || spec.name == "PING");
+            let waits = !has_failed && command.reveals == Reveals::ServerState;
             if waits { ShardMask::MAX } else { 0 }
         } else {
             read_slots(spec, args).map_or(ShardMask::MAX, |slots| {
@@ -185,8 +185,7 @@ impl Context {
             })
         };
         exposure.add(1, shards);
-        exposure.may_write |=
-            spec.flags.any(Flags::CHANGES) || spec.docs.group == Group::Transactions;
+        exposure.may_write |= spec.flags.any(Flags::CHANGES) || command.controls_transaction();
     }
 
     /// Puts a connection's new output behind a journal gate, unless all writes that it may reveal are durable already.
@@ -199,7 +198,7 @@ impl Context {
         // reads do not wait in that case.
         let awaits_open = shards != 0
             && self.is_journal_due()
-            && (exposure.may_write || self.observatory.snapshots.log.trouble().is_none());
+            && (exposure.may_write || self.server.persistence.log.trouble().is_none());
         let mut wait = if awaits_open || !self.links.commits.includes(exposure.commit) {
             JournalWait::Commit(exposure.commit)
         } else {

@@ -181,7 +181,7 @@ impl Connections {
                 &connection.timing,
                 now_ticks,
                 cx.clock.logging,
-                cx.observatory.scale,
+                cx.server.observatory.scale,
             );
             connection.timing = cx
                 .clock

@@ -36,7 +36,7 @@ pub fn note_read(
     let is_on_home_shard = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
     let slots = match command.spec.run {
         Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(smallvec![slot]),
-        _ if knows_no_data(command.spec) => Some(SmallVec::new()),
+        _ if command.reveals_no_data() => Some(SmallVec::new()),
         _ => read_slots(command.spec, args),
     };
     if let Some(slots) = slots
@@ -128,39 +128,6 @@ pub fn are_unaffected(fragment: &Fragment, home: Option<&Shard>, table: &Command
         })
 }
 
-/// Whether a command's reply depends only on the state of clients and the server, and not on any key.
-pub fn knows_no_data(spec: &Command) -> bool {
-    matches!(spec.run, Run::Client(_))
-        && matches!(spec.docs.group, Group::Connection | Group::Server)
-        && spec.behavior != Behavior::InspectsData
-        || is_about_topology(spec)
-}
-
-/// Whether a command is one of the cluster commands that clients and operators need in order to route around a node whose disk has
-/// failed.
-pub fn is_about_topology(spec: &Command) -> bool {
-    spec.docs.group == Group::Cluster
-        && matches!(
-            spec.name,
-            "INFO"
-                | "NODES"
-                | "SLOTS"
-                | "SHARDS"
-                | "MYID"
-                | "MYSHARDID"
-                | "LINKS"
-                | "REPLICAS"
-                | "SLAVES"
-                | "KEYSLOT"
-                | "FAILOVER"
-                | "MEET"
-                | "FORGET"
-                | "ASKING"
-                | "READONLY"
-                | "READWRITE"
-        )
-}
-
 /// The slots of a command's keys, if it is a read that cannot block and is not a single-key command. Returns `None` for all other
 /// commands.
 pub fn read_slots(spec: &Command, args: &Args<'_>) -> Option<SmallVec<[Slot; 32]>> {
@@ -198,7 +165,7 @@ mod tests {
             let args = owned.args(Caller::default());
             let command = slotwise_dispatch::admit::find(commands(), &args).unwrap();
             (
-                knows_no_data(command.spec),
+                command.reveals_no_data(),
                 read_slots(command.spec, &args).map(|s| s.len()),
             )
         };

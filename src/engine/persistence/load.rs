@@ -18,7 +18,7 @@ impl Context {
     /// Derives this core's restrictions from the load in progress. Messages only say when to do so, because those of different senders
     /// may arrive in any order.
     pub fn update_loading_restrictions(&mut self) {
-        let load = self.observatory.snapshots.loading.current();
+        let load = self.server.persistence.loading.current();
         self.restrictions.loading_beside = load == Some(Load::AsyncFullSync);
         self.restrictions.loading = load.is_some() && !self.restrictions.loading_beside;
         self.refresh_home();
@@ -72,7 +72,7 @@ pub fn load_keys(cx: &Context, shard: &mut Shard, shipment: Shipment) {
         apart,
     } = shipment;
     assert!(
-        apart || cx.observatory.snapshots.loading.current() == Some(Load::Startup),
+        apart || cx.server.persistence.loading.current() == Some(Load::Startup),
         "only startup loads keys into the live data set"
     );
     let limits = Limits::of(&cx.config);

@@ -91,13 +91,14 @@ impl Aof {
         if cx.index == 0 && cx.config.has_bus() && cx.config.appendonly {
             self.position_tick(cx);
         }
-        let status = &cx.observatory.snapshots.log;
+        let status = &cx.server.persistence.log;
         if cx.index == 0 && cx.journal().is_open() {
             let (ms, threshold) = (
                 cx.journal().take_longest_commit_ms(),
                 cx.config.latency_monitor_threshold_ms,
             );
-            cx.observatory
+            cx.server
+                .observatory
                 .latency
                 .record("aof-write", cx.clock.unix_ms(), ms, threshold);
         } else if cx.index == 0 && status.health.summary().appends_fail() {
@@ -188,7 +189,7 @@ impl Aof {
             return;
         };
         if !shard.effects.is_empty() {
-            cx.observatory.snapshots.log.dirty.insert(shard.index);
+            cx.server.persistence.log.dirty.insert(shard.index);
         }
         if log.is_journaled() {
             return append_to_journal(cx, shard);
@@ -216,7 +217,7 @@ impl Aof {
             .then_some(shard.now / 1000);
         let begun = ticks();
         self.watch.begin(cx.clock.steady_ms());
-        let delay_us = cx.observatory.snapshots.log.write_delay_us.load(Relaxed);
+        let delay_us = cx.server.persistence.log.write_delay_us.load(Relaxed);
         if delay_us > 0 {
             std::thread::sleep(Duration::from_micros(delay_us));
         }
@@ -225,10 +226,10 @@ impl Aof {
         let written = log.append(bytes, second);
         let is_well = written.is_ok();
         shard.effects.clear();
-        let counters = cx.observatory.core(shard.index);
+        let counters = cx.server.observatory.core(shard.index);
         counters.log_buffer.set(log.unwritten_bytes());
         counters.log_bytes.set(log.file_bytes());
-        let status = &cx.observatory.snapshots.log;
+        let status = &cx.server.persistence.log;
         match written {
             Ok(()) if log.is_stuck() => {
                 log.retry_at(0);
@@ -242,12 +243,12 @@ impl Aof {
             }
         }
         let spent = ticks().saturating_sub(begun);
-        let ns = cx.observatory.scale.ns(spent);
+        let ns = cx.server.observatory.scale.ns(spent);
         cx.clock.logging += spent;
         cx.counters().log_ns.add(ns);
         let threshold = cx.config.latency_monitor_threshold_ms;
         if threshold > 0 {
-            cx.observatory.latency.record(
+            cx.server.observatory.latency.record(
                 "aof-write",
                 cx.clock.unix_ms(),
                 ns / 1_000_000,
@@ -275,7 +276,7 @@ impl Aof {
             has_acknowledged_writes: log.has_unwritten_commands() || !shard.effects.is_empty(),
         };
         let event = Event::AppendFailed(Appender::Log(shard.index), failure);
-        cx.observatory.snapshots.log.health.report(event);
+        cx.server.persistence.log.health.report(event);
     }
 
     /// Makes this turn's replies depend on what is in the shard's log.
@@ -333,7 +334,7 @@ impl Aof {
         };
         let LogPosition { file, to, .. } = position;
         syncs[number] = Some(Sync { file, to });
-        let status = &cx.observatory.snapshots.log;
+        let status = &cx.server.persistence.log;
         status.pending_syncs.fetch_add(1, Relaxed);
         cx.ring.sync(fd, number as u64);
     }
@@ -347,7 +348,7 @@ impl Aof {
         else {
             return;
         };
-        let status = &cx.observatory.snapshots.log;
+        let status = &cx.server.persistence.log;
         status.pending_syncs.fetch_sub(1, Relaxed);
         status.completed_syncs.fetch_add(1, Relaxed);
         let errno = -completion.result;
@@ -432,7 +433,7 @@ impl Aof {
 fn sync_failed(cx: &Context, error: &std::io::Error) {
     log::warn!("Fail to fsync the AOF file: {error}");
     let errno = error.raw_os_error().unwrap_or(libc::EIO);
-    let health = &cx.observatory.snapshots.log.health;
+    let health = &cx.server.persistence.log.health;
     health.report(Event::SyncFailed(errno));
 }
 
@@ -467,7 +468,7 @@ pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
                 .then_some(shard.index as u16),
         );
     }
-    let number = (streamed.len() > 1).then(|| cx.observatory.snapshots.log.number());
+    let number = (streamed.len() > 1).then(|| cx.server.persistence.log.number());
     for shard in shards {
         let has_part = shard.effects.has_part();
         shard.effects.end_unit(number.map(|number| Step {
@@ -532,7 +533,8 @@ fn append_to_journal(cx: &mut Context, shard: &mut Shard) {
     };
     log.append_to_journal((cx.journal(), shard.index), commands, second, is_shared);
     shard.effects.clear();
-    cx.observatory
+    cx.server
+        .observatory
         .core(shard.index)
         .log_bytes
         .set(log.file_bytes());

@@ -129,7 +129,7 @@ impl Core {
         let Some((held, outcome)) = thread.join().expect("a panic ends the process") else {
             unreachable!("it has been given the shards");
         };
-        self.cx.observatory.snapshots.loading.end(Load::Reload);
+        self.cx.server.persistence.loading.end(Load::Reload);
         self.announce_loading();
         if let Some(mut connection) = self.clients.connections.take(place) {
             self.command_log.ran_since(
@@ -151,7 +151,7 @@ impl Core {
 pub fn reload_held(cx: &mut Context, aof: &mut Aof, held: &mut Held, what: Reload) -> Outcome {
     let read = prepare_to_reload(cx, aof, held, what)?;
     let outcome = read(held);
-    cx.observatory.snapshots.loading.end(Load::Reload);
+    cx.server.persistence.loading.end(Load::Reload);
     cx.announce_loading();
     outcome
 }
@@ -170,7 +170,7 @@ pub fn end_reload(suspended: &mut Suspended) -> Held {
 
 /// Whether DEBUG RELOAD NOSAVE could leave a lossless primary without acknowledged writes, or with an AOF of other data.
 fn may_discard_writes(cx: &Context, held: &Held, flushes: bool) -> bool {
-    let status = &cx.observatory.snapshots;
+    let status = &cx.server.persistence;
     let changes = held.iter().map(|shard| shard.effects.changes()).sum();
     let is_saved = status.begun.load(Relaxed) > 0
         && !status.saves.has_failed()
@@ -190,8 +190,8 @@ fn prepare_to_reload(
     {
         return Err(ErrorReply::LOSSLESS_RELOAD);
     }
-    let replication = cx.observatory.replication.clone();
-    let status = cx.observatory.snapshots.clone();
+    let replication = cx.server.replication.clone();
+    let status = cx.server.persistence.clone();
     // Another load is running, from files or from a primary.
     if !status.loading.try_begin(Load::Reload) {
         return Err(ErrorReply::LOADING);
@@ -236,7 +236,7 @@ fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Read
     held.iter()
         .filter_map(|shard| shard.log.as_ref())
         .for_each(|log| log.drain());
-    let status = cx.observatory.snapshots.clone();
+    let status = cx.server.persistence.clone();
     if let Some((Purpose::Rewrite, _)) = status.saves.under_way()
         && !status.log.rewrites.is_under_way()
     {
@@ -263,7 +263,7 @@ fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Read
     let directory = directory.unwrap_or_default();
     drop(set);
     let (config, total) = (cx.config.clone(), cx.shards);
-    let scripts = cx.observatory.scripts.clone();
+    let scripts = cx.server.scripts.clone();
     Ok(Box::new(move |held| {
         let read = slotwise_recovery::read_again(&directory, manifest, &config, total, &status);
         let recovered = read.and_then(|recovered| {

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::reserve_thread;
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::saving::{self, SnapshotOptions};
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::persistence::aof::health::Event;
@@ -48,7 +48,7 @@ impl Rewriting {
 
     /// Regular work on the first core: begins a rewrite when one was requested, or when the files have grown enough.
     pub fn rewrites_tick(&mut self, cx: &mut Context) {
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         let (log, saves) = (&status.log, &status.saves);
         if cx.restrictions.loading || cx.stopping {
             return;
@@ -71,7 +71,7 @@ impl Rewriting {
 
     /// Creates the files on a thread, which may wait for the disk.
     fn start_rewrite(&mut self, cx: &Context) {
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         status.log.rewrites.begin(cx.clock.steady_ms());
         self.of_logs = cx.config.appendonly;
         self.continues_logs = status.log.on.load(Relaxed);
@@ -96,7 +96,7 @@ impl Rewriting {
 
     /// The files are ready: cuts all shards as soon as no snapshot is running.
     pub fn cut_logs(&mut self, cx: &mut Context, rewrite: Box<Rewrite>) {
-        if cx.observatory.snapshots.saves.under_way().is_some() {
+        if cx.server.persistence.saves.under_way().is_some() {
             self.cut_due = Some(rewrite);
             return;
         }
@@ -113,7 +113,7 @@ impl Rewriting {
         held: &mut Held,
         mut rewrite: Box<Rewrite>,
     ) {
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         if status.saves.under_way().is_some() {
             self.cut_due = Some(rewrite); // a snapshot began while the shards were gathered
             return;
@@ -162,7 +162,7 @@ impl Rewriting {
             spill: bases.spill(),
             dialect: Dialect::Redis,
         };
-        let (links, observatory) = (cx.links.clone(), cx.observatory.clone());
+        let (links, server) = (cx.links.clone(), cx.server.clone());
         let mut refs = shard_refs(held);
         let mut shards = Shards::new(&mut refs, cx.shards);
         let begun =
@@ -170,7 +170,7 @@ impl Rewriting {
                 match ending {
                     Ending::Done { bytes, .. } => {
                         earlier_files.mark_replaced();
-                        publish_rewrite(&observatory, *bytes);
+                        publish_rewrite(&server, *bytes);
                         for core in links.shard_cores() {
                             core.mail(CoreMessage::CloseReplacedLogs);
                             core.wake_by_event();
@@ -182,7 +182,7 @@ impl Rewriting {
                     }
                     Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
                 }
-                let log = &observatory.snapshots.log;
+                let log = &server.persistence.log;
                 match ending {
                     Ending::Cancelled => log.abort_rewrite(),
                     _ => log.end_rewrite(steady_ms(), matches!(ending, Ending::Done { .. })),
@@ -201,7 +201,7 @@ impl Rewriting {
 
     /// On the first core: applies a change of `appendonly`.
     pub fn switch_logs(&mut self, cx: &mut Context) {
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         if cx.index != 0 || status.loading.blocks_data() {
             return;
         }
@@ -231,18 +231,18 @@ impl Rewriting {
 }
 
 /// Records that base files of `base_bytes` bytes have replaced everything before the shards' current files.
-fn publish_rewrite(observatory: &Observatory, base_bytes: u64) {
-    let log = &observatory.snapshots.log;
+fn publish_rewrite(server: &ServerState, base_bytes: u64) {
+    let log = &server.persistence.log;
     log.added_generations.store(0, Relaxed);
     log.complete.store(log.on.load(Relaxed), Relaxed);
     log.earlier_bytes.store(base_bytes, Relaxed);
     // Growth is measured from the end of the rewrite, so writes during it count as base.
-    log.base_bytes.store(observatory.aof_bytes(), Relaxed);
+    log.base_bytes.store(server.aof_bytes(), Relaxed);
 }
 
 /// Whether the files have to be rewritten without a request.
 fn wants_rewrite(cx: &Context) -> bool {
-    let log = &cx.observatory.snapshots.log;
+    let log = &cx.server.persistence.log;
     if !(log.on.load(Relaxed) && log.complete.load(Relaxed)) {
         return cx.config.appendonly; // they could not be created when `appendonly` was switched on
     }
@@ -255,7 +255,7 @@ fn wants_rewrite(cx: &Context) -> bool {
         log::info!("Rewriting the AOF to replace the files that restarts have added");
         return true;
     }
-    let bytes = cx.observatory.aof_bytes();
+    let bytes = cx.server.aof_bytes();
     if percent == 0 || bytes <= cx.config.auto_aof_rewrite_min_size {
         return false;
     }
@@ -274,7 +274,7 @@ fn switch_log(
     shard: &mut Shard,
     file: Box<dyn slotwise_store::persistence::aof::log::Growing>,
 ) {
-    let status = &cx.observatory.snapshots.log;
+    let status = &cx.server.persistence.log;
     // Changes that wait for a retry belong into the earlier file, which is still needed if the rewrite fails.
     if let Some(log) = shard.log.as_mut().filter(|_| !shard.effects.is_empty()) {
         log.keep_for_retry(shard.effects.recorded());
@@ -283,7 +283,7 @@ fn switch_log(
     shard.effects.forget_db();
     match &mut shard.log {
         Some(log) => {
-            cx.observatory.core(shard.index).log_bytes.set(0);
+            cx.server.observatory.core(shard.index).log_bytes.set(0);
             status.earlier_bytes.fetch_add(log.position().to, Relaxed);
             log.switch_to(file);
         }
@@ -304,7 +304,7 @@ pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
         log.retry_now();
     }
     aof.flush_all(cx, held);
-    let log = &cx.observatory.snapshots.log;
+    let log = &cx.server.persistence.log;
     if log.health.loss().is_some() {
         log::warn!("The AOF ends without the last writes, which the disk has refused.");
     }
@@ -314,7 +314,7 @@ pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
             ended.drop_unwritten();
         }
         log.dirty.remove(shard.index);
-        let counters = cx.observatory.core(shard.index);
+        let counters = cx.server.observatory.core(shard.index);
         counters.log_bytes.set(0);
         counters.log_buffer.set(0);
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use smallvec::SmallVec;
 
 use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::Behavior;
 use slotwise_dispatch::table::CommandTable;
 use slotwise_foundation::base::key_link::has_links;
 use slotwise_foundation::base::seldom::Seldom;
@@ -34,7 +35,7 @@ pub struct DiskStall {
 impl DiskStall {
     /// Called in each tick. Zero if the disk makes progress or has no work.
     pub fn duration_ms(&mut self, cx: &Context) -> i64 {
-        let log = &cx.observatory.snapshots.log;
+        let log = &cx.server.persistence.log;
         let always = log.always.load(Relaxed);
         let completed = if always && log.trouble().is_some() {
             Some(u64::MAX) // the disk is full, and failed retries are no progress
@@ -62,12 +63,15 @@ impl Aof {
         if !log.is_deferred() {
             return true;
         }
-        let counters = cx.observatory.core(shard.index);
+        let counters = cx.server.observatory.core(shard.index);
         let threshold = cx.config.latency_monitor_threshold_ms;
         let longest_ms = log.longest_write_ns() / 1_000_000;
-        cx.observatory
-            .latency
-            .record("aof-write", cx.clock.unix_ms(), longest_ms, threshold);
+        cx.server.observatory.latency.record(
+            "aof-write",
+            cx.clock.unix_ms(),
+            longest_ms,
+            threshold,
+        );
         if let Some(error) = log.take_back() {
             counters
                 .log_buffer
@@ -109,7 +113,7 @@ pub fn defer_log(cx: &Context, shard: &mut Shard, ns: Option<u64>) {
     let Some(log) = &mut shard.log else {
         return;
     };
-    match Writer::start(&cx.observatory.snapshots, shard.index, cx.shards) {
+    match Writer::start(&cx.server.persistence, shard.index, cx.shards) {
         Ok(writer) => {
             log.defer(writer, cx.clock.steady_ms());
             if let Some(ns) = ns {
@@ -148,7 +152,6 @@ pub fn defer_all(cx: &Context, held: &mut Held) {
 
 /// The slots of all keys that recorded commands name; `None` if one of the commands affects more than its keys.
 fn slots_of(table: &CommandTable, bytes: &[u8]) -> Slots {
-    const FRAMES: [&str; 3] = ["MULTI", "EXEC", "SELECT"];
     let limits = Limits {
         bulk_max: u64::MAX,
         authenticated: true,
@@ -167,7 +170,10 @@ fn slots_of(table: &CommandTable, bytes: &[u8]) -> Slots {
         at += length;
         let args = Args::new(bytes, &spans, Caller::default());
         let command = slotwise_dispatch::admit::find(table, &args).ok()?;
-        if FRAMES.contains(&command.spec.name) {
+        if matches!(
+            command.behavior,
+            Behavior::Multi | Behavior::Exec | Behavior::Select
+        ) {
             continue;
         }
         let places = key_places(command.spec, &args)?;

@@ -98,7 +98,7 @@ impl Saving {
             .wrapping_add(counters.processed.get());
         let idle = requests == self.requests && connections.ready() == 0;
         self.requests = requests;
-        let scale = cx.observatory.scale;
+        let scale = cx.server.observatory.scale;
         let start = ticks();
         self.worked += waited;
         if !idle {
@@ -135,7 +135,7 @@ impl Saving {
 
     /// Regular work on the first core: begins a snapshot when one is scheduled, or when a save point is reached.
     pub fn saves_tick(&mut self, cx: &mut Context, following: &mut Following) {
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         let saves = &status.saves;
         if let Some(purpose) = saves.give_up_stalled(cx.clock.steady_ms()) {
             let receiver = match purpose {
@@ -154,7 +154,7 @@ impl Saving {
         }
         let seconds = cx.clock.steady_ms() / 1000;
         let mut due = saves.scheduled.load(Relaxed);
-        let changes = status.unsaved(cx.observatory.sum(|core| core.changes.get()));
+        let changes = status.unsaved(cx.server.observatory.sum(|core| core.changes.get()));
         let since = seconds - status.saved_steady_s.load(Relaxed);
         let may_try = !saves.has_failed() || seconds - saves.tried_at.load(Relaxed) > RETRY_S;
         for &(after, least) in &cx.config.save {
@@ -167,7 +167,7 @@ impl Saving {
             save_at_position(cx, following, None, |core, held| {
                 core.saving.is_due = false;
                 if let Some(held) = held
-                    && core.cx.observatory.snapshots.saves.under_way().is_none()
+                    && core.cx.server.persistence.saves.under_way().is_none()
                 {
                     saving::begin_snapshot(&mut Shards::new(&mut shard_refs(held), core.cx.shards));
                 }
@@ -195,7 +195,7 @@ pub fn waits_for_snapshot(
     if client.multi.is_some() && !is_exec(command) || !may_write(cx, command, args, client) {
         return false; // a queued command runs later
     }
-    let reaches = is_exec(command) || matches!(command.spec.docs.group, Group::Scripting);
+    let reaches = is_exec(command) || command.is_scripting();
     let Some(places) = key_places(command.spec, args).filter(|_| !reaches) else {
         return true;
     };
@@ -218,15 +218,15 @@ fn save_at_position(
     save: impl FnOnce(&mut Core, Option<&mut Held>) + 'static,
 ) {
     following.begin_task_between_commands(cx, move |core, held| {
-        if core.cx.observatory.snapshots.loading.blocks_data() {
+        if core.cx.server.persistence.loading.blocks_data() {
             return save(core, None);
         }
         let (cx, connections) = (&core.cx, &core.clients.connections);
         let position = core.following.snapshot_position(cx, connections, followed);
-        cx.observatory.snapshots.set_followed(position);
+        cx.server.persistence.set_followed(position);
         save(core, Some(held));
         if core.saving.final_save.is_none() {
-            core.cx.observatory.snapshots.set_followed(None);
+            core.cx.server.persistence.set_followed(None);
         }
     });
 }
@@ -268,7 +268,7 @@ impl Core {
     ) {
         if let Some(thread) = self.saving.final_save.take() {
             let (mut held, saved) = thread.join().expect("a panic ends the process");
-            self.cx.observatory.snapshots.set_followed(None);
+            self.cx.server.persistence.set_followed(None);
             self.end_final_save(&mut held, asker, saved, force);
             return self.release_shards(held);
         }
@@ -280,13 +280,7 @@ impl Core {
                 let Some(held) = held else {
                     return core.reply_to(asker, CoreAnswer::Done); // a shutdown during a load saves nothing
                 };
-                if core
-                    .cx
-                    .observatory
-                    .snapshots
-                    .saves
-                    .cancel(Purpose::Snapshot)
-                {
+                if core.cx.server.persistence.saves.cancel(Purpose::Snapshot) {
                     log::warn!("There is a child saving an .rdb. Killing it!");
                 }
                 log::info!("Saving the final RDB snapshot before exiting.");

@@ -135,7 +135,7 @@ impl Feed {
         if self.applied > self.reported
             && (self.applied - self.reported >= REPORT_BYTES
                 || cx.config.has_bus() && Some(now_ms) >= self.next_report_ms
-                || cx.observatory.replication.replicas.load(Relaxed) > 0)
+                || cx.server.replication.replicas.load(Relaxed) > 0)
         {
             self.reported = self.applied;
             self.next_report_ms = cx.config.has_bus().then_some(now_ms + REPORT_EVERY_MS);
@@ -275,7 +275,7 @@ impl Following {
                 {
                     let offset = feed.start + from;
                     feed.link.applied.fetch_max(offset, Release);
-                    feed.link.acknowledge(offset, &cx.observatory.replication);
+                    feed.link.acknowledge(offset, &cx.server.replication);
                 }
                 return true;
             }
@@ -363,8 +363,7 @@ impl Following {
             return;
         };
         let executed = feed.applied;
-        let has_failed =
-            |cx: &Context| cx.observatory.snapshots.log.health.summary().appends_fail();
+        let has_failed = |cx: &Context| cx.server.persistence.log.health.summary().appends_fail();
         if feed.queued != Some(executed)
             && !has_failed(cx)
             && let Some(connection) = connections.get(feed.place.index as usize)
@@ -410,7 +409,7 @@ impl Following {
             return;
         };
         feed.link
-            .acknowledge_logged(feed.start + last.executed, &cx.observatory.replication);
+            .acknowledge_logged(feed.start + last.executed, &cx.server.replication);
     }
 
     /// The stream rests between two commands, and everything before was reported: runs the tasks that waited for that.
@@ -480,7 +479,7 @@ impl Following {
         connections: &Connections,
         followed: Option<StreamPlace>,
     ) -> Option<StreamPlace> {
-        let diverged = cx.observatory.replication.diverged.load(Relaxed);
+        let diverged = cx.server.replication.diverged.load(Relaxed);
         self.feed_place(connections)
             .or(followed)
             .filter(|_| !diverged)
@@ -498,7 +497,7 @@ impl Following {
         if let Some(feed) = &self.feed
             && feed.place == stream
         {
-            let whole = cx.observatory.snapshots.log.complete.load(Relaxed);
+            let whole = cx.server.persistence.log.complete.load(Relaxed);
             feed.link
                 .synced
                 .store(if whole { offset } else { 0 }, Release);
@@ -671,7 +670,7 @@ impl Core {
         else {
             return;
         };
-        let status = &self.cx.observatory.replication;
+        let status = &self.cx.server.replication;
         let (bytes, is_open) = match completion.received.as_deref_mut() {
             Some(received) if !received.is_empty() => stream.plaintext(received),
             _ => (

@@ -103,14 +103,14 @@ impl StreamCuts {
 
 /// Whether a cut begins a full sync, and cannot do so now.
 fn must_wait(cx: &Context, cut: &Cut) -> bool {
-    let status = &cx.observatory.snapshots;
+    let status = &cx.server.persistence;
     cut.copy.is_some() && (status.saves.under_way().is_some() || status.loading.blocks_data())
 }
 
 /// Makes the shards forward their changes from now on.
 fn begin_flows(cx: &Context, held: &mut Held) {
     let (producers, mut end) = flows(held.len(), cx.links.stamps.clone());
-    end.received = cx.observatory.snapshots.position.counted();
+    end.received = cx.server.persistence.position.counted();
     held.sort_unstable_by_key(|shard| shard.index);
     for (shard, producer) in held.iter_mut().zip(producers) {
         shard.effects.set_streamed(true);

@@ -20,7 +20,7 @@ impl Rewriting {
     /// Deletes all data, and what would be written of it: cancels running snapshots and ends the append-only files, which begin
     /// again when the copy is complete.
     fn flush_for_full_sync(&mut self, cx: &mut Context, aof: &mut Aof, held: &mut Held) {
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         for purpose in [
             Purpose::Snapshot,
             Purpose::Rewrite,
@@ -54,7 +54,7 @@ impl Rewriting {
 impl Core {
     /// On the first core: prepares for a full sync.
     pub(crate) fn begin_full_sync(&mut self, empties: bool, refuses: bool, done: mpsc::Sender<()>) {
-        let loading = &self.cx.observatory.snapshots.loading;
+        let loading = &self.cx.server.persistence.loading;
         let load = match refuses {
             true => Load::FullSync,
             false => Load::AsyncFullSync,
@@ -112,7 +112,7 @@ pub fn end_full_sync(cx: &mut Context, whole: bool, done: mpsc::Sender<()>) {
                 shard.discard_db(content);
             }
         }
-        let loading = &core.cx.observatory.snapshots.loading;
+        let loading = &core.cx.server.persistence.loading;
         loading.end(match loading.is_async() {
             true => Load::AsyncFullSync,
             false => Load::FullSync,

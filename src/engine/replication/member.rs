@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::net::{Awaited, Connection};
 use slotwise_cluster::SlotMap;
 use slotwise_dispatch::client::Client;
-use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::resp::ErrorReply;
@@ -162,7 +162,7 @@ impl Clients {
         let stays = |connection: &Connection| {
             let last_command = connection.client.last_command;
             connection.client.primary
-                || last_command.is_some_and(|command| command.spec.name == "SHUTDOWN")
+                || last_command.is_some_and(|command| command.is(Behavior::ShutsDown))
                 || accepts_replicaof && connection.state.waits_for(Awaited::Task)
         };
         for place in self.connections.find(|connection| !stays(connection)) {

@@ -98,8 +98,8 @@ impl Clients {
         cx.update_disk_trouble();
         let config = &cx.config;
         cx.restrictions.lacks_replicas =
-            config.min_replicas_to_write > 0 && cx.observatory.replication.lacks(config);
-        let is_memory_full = cx.observatory.snapshots.saves.is_memory_full();
+            config.min_replicas_to_write > 0 && cx.server.replication.lacks(config);
+        let is_memory_full = cx.server.persistence.saves.is_memory_full();
         if is_memory_full != cx.restrictions.snapshot_memory_full {
             cx.set_snapshot_memory_full(is_memory_full);
             if !is_memory_full {
@@ -117,7 +117,7 @@ impl Context {
         let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
         // The logs end a moment after `CONFIG SET appendonly no` has replied. Their errors must refuse no write meanwhile.
         let applies = |trouble: &Trouble| config.appendonly || *trouble == Trouble::Snapshot;
-        let trouble = self.observatory.snapshots.trouble(stops_writes);
+        let trouble = self.server.persistence.trouble(stops_writes);
         self.restrictions.trouble = trouble.filter(applies);
     }
 }
@@ -315,7 +315,7 @@ impl Core {
                     .stop_at(&mut self.cx, connection, (command, args), obstacle),
             );
         }
-        if self.cx.restrictions.read_only && matches!(command.spec.name, "PUBLISH" | "SPUBLISH") {
+        if self.cx.restrictions.read_only && command.publishes() {
             dismiss_misdirected_publisher(&self.cx, connection);
         }
         if room == Room::Later {

@@ -12,7 +12,7 @@
 use std::ops::Range;
 
 use crate::net::{Awaited, Connection, ExpectedReplies};
-use slotwise_dispatch::spec::{Flags, Merge, Run};
+use slotwise_dispatch::spec::{Behavior, Flags, Merge, ReplySize, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::base::in_flight::Reserved;
@@ -133,7 +133,10 @@ pub(super) fn hold_inline(
 ) -> Option<Disposition> {
     let is_exempt = it.may_exceed_allowance() || cx.allowance.probing == Some(it.place);
     let mut commands = items.iter().filter_map(|item| item.command);
-    let may_grow = !is_exempt && commands.any(|it| it.name != "get" && may_be_large(cx, it));
+    let may_grow = !is_exempt
+        && commands.any(|command| {
+            command.spec.reply_size != ReplySize::Shared && may_be_large(cx, command)
+        });
     (may_grow && it.batch.is_none() && cx.allowance.is_slice_full()).then(|| defer(cx, it))
 }
 
@@ -179,7 +182,7 @@ pub(super) fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
     // With many receivers, the keyspace events of any write take much memory.
     let has_events = cx.config.notify_keyspace_events != 0;
     match command.spec.run {
-        Run::Client(_) => is_exec(command) || command.name.starts_with("command"),
+        Run::Client(_) => is_exec(command) || command.is(Behavior::RepliesMuch),
         Run::Plan(..) if flags.has(Flags::MOVABLE_KEYS) => true, // such as SORT
         Run::Keys { merge, .. } => merge == Merge::Interleave || has_events,
         _ => !flags.has(Flags::DENYOOM) || has_events,

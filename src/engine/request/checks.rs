@@ -103,7 +103,9 @@ pub(super) fn is_throttled(
 
 /// A Sentinel sends its hello and its PING on one connection. If the hello waited, the Sentinel would fail a healthy primary over.
 fn is_sentinel_hello(command: &Registered, args: &Args<'_>) -> bool {
-    command.spec.name == "PUBLISH" && args.opt(1) == Some(HELLO_CHANNEL.as_bytes())
+    command.publishes()
+        && !command.spec.flags.has(Flags::SHARDED)
+        && args.opt(1) == Some(HELLO_CHANNEL.as_bytes())
 }
 
 /// The part of [`check`] that concerns hash slots. A request that passes may still be redirected by the holder of its shard.

@@ -100,7 +100,7 @@ impl Exchange {
     pub fn is_due(&self, cx: &Context) -> bool {
         let last = self.exchanged.max(cx.clock.begun());
         let interval_ns = EXCHANGE_NS_MAX.min(EXCHANGE_NS_PER_PEER * (cx.shards as u64 - 1).max(1));
-        let (elapsed, scale) = (ticks().wrapping_sub(last), cx.observatory.scale);
+        let (elapsed, scale) = (ticks().wrapping_sub(last), cx.server.observatory.scale);
         elapsed > scale.ticks(interval_ns)
             && (elapsed > scale.ticks(EXCHANGE_NS_MAX) || !self.is_solo(cx))
     }
@@ -116,7 +116,7 @@ impl Exchange {
     /// Whether this exchange also sends the finished replies to clients.
     pub fn are_replies_due(&mut self, cx: &Context) -> bool {
         let (now, last) = (ticks(), self.replied.max(cx.clock.begun()));
-        let is_due = now.wrapping_sub(last) > cx.observatory.scale.ticks(REPLY_NS);
+        let is_due = now.wrapping_sub(last) > cx.server.observatory.scale.ticks(REPLY_NS);
         self.replied = if is_due { now } else { last };
         is_due
     }

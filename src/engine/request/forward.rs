@@ -183,9 +183,9 @@ fn is_quick_command(cx: &Context, command: &Registered, owner: usize) -> bool {
 
 /// Whether a command has run on this core or on `owner`, and was quick on average.
 fn has_been_quick(cx: &Context, command: u16, owner: usize) -> bool {
-    let [here, there] =
-        [cx.index, owner].map(|core| &cx.observatory.core(core).commands[usize::from(command)]);
+    let [here, there] = [cx.index, owner]
+        .map(|core| &cx.server.observatory.core(core).commands[usize::from(command)]);
     let mean =
         (here.ticks.get() + there.ticks.get()).checked_div(here.calls.get() + there.calls.get());
-    mean.is_some_and(|it| cx.observatory.scale.ns(it) < QUICK_MEAN_NS)
+    mean.is_some_and(|it| cx.server.observatory.scale.ns(it) < QUICK_MEAN_NS)
 }

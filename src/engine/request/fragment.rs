@@ -329,7 +329,7 @@ impl<'a> Execution<'a> {
         let request = &fragment.requests[self.ends.len()];
         self.set_position(core, request.position);
         let command = core.cx.table.by_id(request.command);
-        let now = core.cx.clock.refresh(core.cx.observatory.scale);
+        let now = core.cx.clock.refresh(core.cx.server.observatory.scale);
         // Most requests have one key at most, and nothing that could refuse or delay them.
         if let Run::Shard(handler) | Run::Any(handler) = command.spec.run
             && let may_wait = self.may_stop() | command.spec.flags.has(Flags::READONLY)

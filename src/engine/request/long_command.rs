@@ -29,6 +29,7 @@ use slotwise_foundation::resp::request::Key;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_foundation::structures::deferred::Removal;
 use slotwise_foundation::structures::entry::Reader;
+use slotwise_shard::ServerState;
 use slotwise_shard::job::{self, Computed, Job, Kind, Store, Values};
 use slotwise_shard::mesh::Fragment;
 use slotwise_shard::mesh::locks::{Lock, Locks};
@@ -36,7 +37,6 @@ use slotwise_shard::mesh::long_commands::{LongCommand, Version};
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::mesh::section::Section;
 use slotwise_shard::mesh::sync::lock;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::{Freeing, Shards, stored_bytes};
 
 use crate::context::{Context, Held};
@@ -336,12 +336,15 @@ pub(super) fn take_store(
 /// The function with which a shard passes its long removals to workers.
 pub(crate) fn remover(
     locks: Arc<Locks>,
-    observatory: Arc<Observatory>,
+    server: Arc<ServerState>,
     cpus: usize,
 ) -> impl Fn(&Key<'_>, Freeing, Removal) {
     move |key, freeing, removal| {
-        let observatory = observatory.clone();
-        observatory.freeing.replace(Freeing::default(), freeing);
+        let server = server.clone();
+        server
+            .observatory
+            .freeing
+            .replace(Freeing::default(), freeing);
         let guard = locks.acquire(vec![
             Lock::against_writes(key.hashed()),
             Lock::against_reads(key.hashed()),
@@ -351,7 +354,10 @@ pub(crate) fn remover(
             freeing.expected as usize / STORED_ELEMENT_BYTES,
             move || {
                 count_at_end(removal.job); // until then, the whole estimate still applies
-                observatory.freeing.replace(freeing, Freeing::default());
+                server
+                    .observatory
+                    .freeing
+                    .replace(freeing, Freeing::default());
                 drop(guard);
             },
         );

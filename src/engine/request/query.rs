@@ -128,7 +128,7 @@ impl Core {
         let reader = Reader::of(&connection.client, command, args);
         let (begun, slice) = (
             self.cx.clock.last(),
-            Slice::unlimited(self.cx.observatory.scale).renewed(),
+            Slice::unlimited(self.cx.server.observatory.scale).renewed(),
         );
         let mut memory = Buffered::default();
         let mut query = self.cx.count_in(&mut memory, || {
@@ -202,6 +202,7 @@ impl Core {
         let is_split = query.jobs.len() > 1 && query.jobs[0].slices == 0;
         let recent_ns = self
             .cx
+            .server
             .observatory
             .scale
             .ns(*self.queries.recent_ticks(query));
@@ -483,7 +484,7 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
         .and_then(|job| job.downcast_mut::<Job>());
     let (job, begun) = (job.expect("the fragment belongs to a query"), ticks());
     cx.clock.restart(begun);
-    cx.clock.refresh(cx.observatory.scale);
+    cx.clock.refresh(cx.server.observatory.scale);
     cx.advance_clock(shard);
     let room = job
         .room
@@ -501,7 +502,7 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
     section.dependency.merge(cx.read_dependency(shard, None));
     fragment.commit = fragment.commit.max(cx.uncommitted(shard));
     fragment.ends.resize(1, 0);
-    let is_slow = cx.observatory.scale.ns(section.share_ticks) > SLOW_SLICE_NS;
+    let is_slow = cx.server.observatory.scale.ns(section.share_ticks) > SLOW_SLICE_NS;
     let is_full = held_bytes(&fragment.job_memory) >= room;
     job.is_done() || is_slow || is_full || job.slices.is_multiple_of(SLICES_PER_ROUND)
 }

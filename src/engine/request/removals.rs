@@ -91,32 +91,14 @@ fn expected_growth(cx: &Context, command: &Registered, args: &Args<'_>) -> Optio
         }
         // It may copy other values, as COPY and SUNIONSTORE do.
         Run::Plan(..) if !command.removes => None,
-        _ if spec.flags.has(Flags::EXPANDS) => {
-            Some(padding_max(command, args)?.saturating_add(arguments_from(1)))
-        }
+        _ if spec.flags.has(Flags::EXPANDS) => Some(
+            command
+                .spec
+                .padding_max
+                .map(|padding_max| padding_max(args))?
+                .saturating_add(arguments_from(1)),
+        ),
         _ => Some(arguments_from(1)),
-    }
-}
-
-/// The most bytes with which a write at an offset can pad its string. `None` for other commands.
-fn padding_max(command: &Registered, args: &Args<'_>) -> Option<u64> {
-    // A request with a malformed offset fails, and adds nothing.
-    let number = |text: &[u8]| parse_u64(text).unwrap_or(0);
-    match command.spec.name {
-        "SETRANGE" => Some(number(args.get(2))),
-        "SETBIT" => Some(number(args.get(2)) / 8),
-        "BITFIELD" => {
-            // An offset follows a type such as `u8`. With `#`, it counts fields, which have at most 8 bytes.
-            let is_type =
-                |text: &[u8]| matches!(text, [b'i' | b'I' | b'u' | b'U', b'0'..=b'9', ..]);
-            let places = (3..args.len()).filter(|place| is_type(args.get(place - 1)));
-            let offsets = places.map(|place| match args.get(place) {
-                [b'#', fields @ ..] => number(fields).saturating_mul(8),
-                bits => number(bits) / 8,
-            });
-            Some(offsets.max().unwrap_or(0))
-        }
-        _ => None,
     }
 }
 

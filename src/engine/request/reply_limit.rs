@@ -67,6 +67,6 @@ impl Context {
     #[cold]
     fn lacks_room(&self, bytes: usize, available: u64) -> bool {
         self.publish_memory();
-        self.observatory.used_memory() + 2 * bytes as u64 > available
+        self.server.observatory.used_memory() + 2 * bytes as u64 > available
     }
 }

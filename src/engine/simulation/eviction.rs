@@ -14,10 +14,10 @@ use slotwise_foundation::config::{Config, MaxmemoryPolicy};
 use slotwise_foundation::resp::request::{Caller, Key};
 use slotwise_foundation::structures::entry::NewValue;
 use slotwise_io::ring::{Backend, Ring};
+use slotwise_shard::ServerState;
 use slotwise_shard::Shard;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::Links;
-use slotwise_shard::observe::Observatory;
 
 thread_local! {
     /// `mem_stored` at this core's last reading.
@@ -29,7 +29,7 @@ thread_local! {
 
 /// Called when a core reads the accounts.
 pub(crate) fn note_accounts(cx: &Context) {
-    STORED.set(cx.observatory.used_memory() - cx.observatory.in_flight_memory());
+    STORED.set(cx.server.observatory.used_memory() - cx.server.observatory.in_flight_memory());
     BALANCE.set(None);
     READINGS.set(READINGS.get() + 1);
 }
@@ -66,7 +66,7 @@ fn the_accounts_are_read_once_per_batch_of_small_keys_and_after_each_large_one()
             Box::new(Shard::new(0, 1, Arc::new(config), 1)),
             Ring::new(Backend::Epoll).unwrap(),
             Links::new(1).into(),
-            Observatory::new(1, table::commands().all().len(), 16, 0, String::new()).into(),
+            ServerState::new(1, table::commands().all().len(), 16, 0, String::new()).into(),
             Users::new(b"", table::catalog()).into(),
         );
         let (mut clients, mut memory) = (Clients::default(), Memory::default());

@@ -55,7 +55,7 @@ fn profile(name: &str, shards: usize) -> Profile {
     let server = &simulation.server;
     let (merged, lends) = (
         server.merge_work(),
-        server.observatory.sum(|core| core.lends.get()),
+        server.state.observatory.sum(|core| core.lends.get()),
     );
     let mut state = server.world.state();
     (state.counts, state.wake_ups) = (Some(Default::default()), 0);
@@ -75,14 +75,14 @@ fn profile(name: &str, shards: usize) -> Profile {
         |address: &usize, cores: u64| server.links.is_global(*address) && cores.count_ones() > 1;
     let accesses = counts.accesses.iter();
     let global = accesses.filter(|(address, it)| is_global(address, it.cores));
-    let envelopes = server.observatory.sum(|core| core.batches.get());
+    let envelopes = server.state.observatory.sum(|core| core.batches.get());
     let profile = Profile {
         messages: (envelopes + counts.queued) as f64 / requests,
         wake_ups: state.wake_ups as f64 / requests,
         global: global.map(|(_, it)| it.count).sum::<u64>() as f64 / requests,
         serial: counts.serial_ns as f64 / counts.work_ns as f64,
         merge: std::array::from_fn(|at| (server.merge_work()[at] - merged[at]) as f64 / requests),
-        lends: server.observatory.sum(|core| core.lends.get()) - lends,
+        lends: server.state.observatory.sum(|core| core.lends.get()) - lends,
     };
     drop(state);
     server.stop();

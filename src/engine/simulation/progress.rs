@@ -89,6 +89,7 @@ fn run(simulation: &mut Simulation, random: &mut Random) -> Verdict {
     }
     match simulation
         .server
+        .state
         .observatory
         .sum(|core| core.in_flight_waits.get())
     {

@@ -290,6 +290,7 @@ impl Job {
         let expired = |it: &Scenario| {
             it.simulation
                 .server
+                .state
                 .observatory
                 .sum(|core| core.expired.get())
         };
@@ -411,11 +412,19 @@ fn check_memory(seed: u64) -> Verdict {
         scenario.load = Some(load);
         while scenario.pipelines * 100 * keys_per_op * VALUE_BYTES < 3 * bound / 2 {
             scenario.step()?;
-            peak = peak.max(scenario.simulation.server.observatory.settled_memory());
+            peak = peak.max(
+                scenario
+                    .simulation
+                    .server
+                    .state
+                    .observatory
+                    .settled_memory(),
+            );
         }
         let evicted = scenario
             .simulation
             .server
+            .state
             .observatory
             .sum(|core| core.evicted.get());
         let measured = format!(
@@ -446,13 +455,13 @@ fn check_burst(seed: u64) -> Verdict {
         (config.maxmemory, config.maxmemory_policy) = (MAXMEMORY, MaxmemoryPolicy::AllkeysLru);
     };
     run(seed, "a burst".to_owned(), configure, |scenario| {
-        let (observatory, mut peak) = (scenario.simulation.server.observatory.clone(), 0);
+        let (state, mut peak) = (scenario.simulation.server.state.clone(), 0);
         scenario.load = Some(Load::Burst);
         while scenario.pipelines < LOAD_CLIENTS as u64 {
             scenario.step()?;
-            peak = peak.max(observatory.used_memory());
+            peak = peak.max(state.observatory.used_memory());
         }
-        let evicted = observatory.sum(|core| core.evicted.get());
+        let evicted = state.observatory.sum(|core| core.evicted.get());
         let measured = format!("peak {} KiB, {evicted} keys evicted", peak >> 10);
         match peak > MAXMEMORY && evicted == 0 {
             true => Ok(measured),

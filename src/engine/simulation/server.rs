@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use slotwise_foundation::base::allocator::Allocation;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::sim_scheduler::{self, World};
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::job::IS_FORCED;
 
@@ -15,7 +16,6 @@ use slotwise_foundation::config::{AppendFsync, Config};
 use slotwise_shard::mesh::flow::{FlowEnd, Item, flows};
 use slotwise_shard::mesh::message::{CoreMessage, SyncWaiter};
 use slotwise_shard::mesh::{Links, Place};
-use slotwise_shard::observe::Observatory;
 use slotwise_store::persistence::aof::journal::{Committer, Sizes};
 use slotwise_store::persistence::aof::log::Log;
 use slotwise_store::persistence::loading::Load;
@@ -36,7 +36,7 @@ use super::{Verdict, one_in};
 pub(super) struct Server {
     pub world: Arc<World>,
     pub links: Arc<SharedLinks>,
-    pub observatory: Arc<Observatory>,
+    pub state: Arc<ServerState>,
     /// Number of segments that the merge has taken.
     merged: usize,
     pub disk: Disk,
@@ -60,22 +60,22 @@ impl Server {
         let world = World::begin(seed, shards, quantum);
         let disk = Disk::new(world.clone(), Config::clone(&config));
         let now = slotwise_foundation::base::clock::unix_ms();
-        let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
-        observatory.snapshots.loading.begin_startup();
+        let state = Arc::new(ServerState::new(shards, count, 16, now, String::new()));
+        state.persistence.loading.begin_startup();
         if let Some(file) = slotwise_store::tier::Disk::configured(&config, shards).unwrap() {
-            _ = observatory.snapshots.tiers.disk.set(file);
+            _ = state.persistence.tiers.disk.set(file);
         }
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
         let (producers, flows) = flows(shards, links.stamps.clone());
         let (tracked_keys, mut producers) = (Arc::default(), producers.into_iter());
         for index in 0..shards {
             let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
-            shard.snapshots = observatory.snapshots.clone();
-            shard.scripts = observatory.scripts.clone();
+            shard.snapshots = state.persistence.clone();
+            shard.scripts = state.scripts.clone();
             shard.pushes.tracking = Tracking::new(Arc::clone(&tracked_keys));
             if config.appendonly {
                 shard.log = Some(Box::new(
-                    Log::new(disk.create(), 0).numbered(&observatory.snapshots.log.order),
+                    Log::new(disk.create(), 0).numbered(&state.persistence.log.order),
                 ));
                 shard.effects.set_logged(true);
             }
@@ -86,7 +86,7 @@ impl Server {
             let parts = CoreParts {
                 shard,
                 links: links.clone(),
-                observatory: observatory.clone(),
+                state: state.clone(),
                 config: config.clone(),
                 users: users.clone(),
                 cpus: shards,
@@ -104,12 +104,12 @@ impl Server {
             bypass: 32 << 10,
         };
         let committer = Committer::new(
-            observatory.snapshots.clone(),
+            state.persistence.clone(),
             Arc::new(disk.journal.clone()),
             sizes,
         );
         let woken = Arc::downgrade(&links);
-        observatory.snapshots.saves.set_wake(Arc::new(move |core| {
+        state.persistence.saves.set_wake(Arc::new(move |core| {
             woken
                 .upgrade()
                 .iter()
@@ -120,7 +120,7 @@ impl Server {
             committer: committer.into(),
             world,
             links,
-            observatory,
+            state,
             merged: 0,
             disk,
             config,
@@ -129,7 +129,7 @@ impl Server {
             backlog: Backlog::new(1),
         };
         server.wait_until_idle();
-        let status = &server.observatory.snapshots;
+        let status = &server.state.persistence;
         status.log.on.store(server.config.appendonly, Relaxed);
         status.log.complete.store(true, Relaxed);
         status.loading.end(Load::Startup);
@@ -152,7 +152,10 @@ impl Server {
 
     /// Whether a client has exceeded its output limit, and was closed for that.
     pub fn may_close_clients(&self) -> bool {
-        self.observatory.sum(|core| core.output_limit_closed.get()) > 0
+        self.state
+            .observatory
+            .sum(|core| core.output_limit_closed.get())
+            > 0
     }
 
     pub fn has_waiters_for_memory(&self) -> bool {
@@ -183,7 +186,7 @@ impl Server {
 
     /// Starts a rewrite of the append-only files, unless one is running.
     pub fn begin_rewrite(&mut self) {
-        let status = &self.observatory.snapshots;
+        let status = &self.state.persistence;
         if let Some(rewrite) = self.disk.begin_rewrite(status) {
             self.mail(0, CoreMessage::CutLogs(Box::new(rewrite)));
         }
@@ -202,7 +205,7 @@ impl Server {
 
     /// Commits the journal if a core has asked for that. Returns whether one has.
     pub fn commit_journal(&self) -> bool {
-        let is_submitted = self.observatory.snapshots.log.journal.is_submitted();
+        let is_submitted = self.state.persistence.log.journal.is_submitted();
         if is_submitted {
             self.run_committer(Committer::commit);
         }
@@ -225,7 +228,7 @@ impl Server {
 
     /// Completes some of the running syncs. Returns whether there are any.
     pub fn advance_disks(&self, random: &mut Random) -> bool {
-        let is_submitted = self.observatory.snapshots.log.journal.is_submitted();
+        let is_submitted = self.state.persistence.log.journal.is_submitted();
         if is_submitted && one_in(random, 4) {
             self.commit_journal();
             self.run_committer(|it| it.update_logs(true, one_in(random, 8)));
@@ -290,7 +293,8 @@ impl Server {
 
     /// Checks that nothing is left of the clients, which have all disconnected, and that memory is within its limit.
     pub fn check_released(&self) -> Verdict {
-        let sum = |of: fn(&slotwise_shard::observe::CoreCounters) -> u64| self.observatory.sum(of);
+        let sum =
+            |of: fn(&slotwise_shard::observe::CoreCounters) -> u64| self.state.observatory.sum(of);
         let waiters = &self.links.waiters;
         let sockets = self.world.state().sockets.open() as u64;
         let left = [
@@ -301,9 +305,9 @@ impl Server {
             ("watched keys", sum(|core| core.watched.get())),
             ("channels", sum(|core| core.pubsub_channels.get())),
             ("trackers", sum(|core| core.tracking_clients.get())),
-            ("bytes to free", self.observatory.freeing.get().most),
-            ("held bytes", self.observatory.client_held_bytes.get()),
-            ("stalled bytes", self.observatory.stalled_bytes.get()),
+            ("bytes to free", self.state.observatory.freeing.get().most),
+            ("held bytes", self.state.observatory.client_held_bytes.get()),
+            ("stalled bytes", self.state.observatory.stalled_bytes.get()),
             ("waiters for memory", self.has_waiters_for_memory().into()),
             (
                 "waiters",
@@ -318,10 +322,11 @@ impl Server {
             return Err(format!("{count} {what} are left"));
         }
         let (cached, limit) = (
-            self.observatory.snapshots.tiers.cached_bytes(),
+            self.state.persistence.tiers.cached_bytes(),
             self.config.maxmemory,
         );
         let used = self
+            .state
             .observatory
             .settled_memory()
             .saturating_sub(cached / 4 * 5);

@@ -26,7 +26,7 @@ impl Core {
     /// Runs a batch whose shards have all arrived, and those behind it.
     pub(super) fn run_batches(&mut self, first: Arc<Transaction>) {
         let mut held = self.acquire(first.take_shards());
-        let until = ticks() + self.cx.observatory.scale.ticks(HOLD_NS);
+        let until = ticks() + self.cx.server.observatory.scale.ticks(HOLD_NS);
         let mut next = Some(first);
         while let Some(transaction) = next {
             self.run_batch(&transaction, &mut held);
@@ -43,8 +43,8 @@ impl Core {
     pub(super) fn run_new_batches(&mut self) {
         let mut until = None;
         while let Some(shards) = shared_shards(&self.transactions.to_schedule) {
-            let until =
-                *until.get_or_insert_with(|| ticks() + self.cx.observatory.scale.ticks(HOLD_NS));
+            let until = *until
+                .get_or_insert_with(|| ticks() + self.cx.server.observatory.scale.ticks(HOLD_NS));
             if self.cx.scripting.runs() || self.cx.refuses_most() || self.must_release(&[], until) {
                 return;
             }

@@ -220,7 +220,7 @@ impl Core {
                 Run::Client(_) => {
                     !command.spec.keys.is_empty()
                         || command.changes_subscriptions()
-                        || command.name.starts_with("debug")
+                        || command.is(Behavior::InspectsData)
                         || needs_key_count(command, &args)
                 }
                 Run::Script { source, .. } => {

@@ -73,7 +73,7 @@ impl Transactions {
         fewest_parts: usize,
         fragments: Vec<(u16, Box<Fragment>)>,
     ) {
-        let number = || cx.observatory.snapshots.log.number();
+        let number = || cx.server.persistence.log.number();
         let split = Arc::new(Transaction::split(
             cx.index,
             batches,

@@ -327,7 +327,7 @@ impl Core {
         let reply_budget = held[0].reply_budget();
         let start = out.len();
         let time = self.cx.config.busy_reply_threshold_ms;
-        let per_ms = self.cx.observatory.scale.ticks(1_000_000);
+        let per_ms = self.cx.server.observatory.scale.ticks(1_000_000);
         let busy_at = match time {
             0 => u64::MAX,
             _ => ticks().saturating_add(time.saturating_mul(per_ms)),

@@ -18,7 +18,7 @@ impl Context {
     /// Brings the time of the core and of its shard up to date. Within EXEC or a script, time stands still.
     #[inline(always)]
     pub fn refresh_clock(&mut self) {
-        let now = self.clock.refresh(self.observatory.scale);
+        let now = self.clock.refresh(self.server.observatory.scale);
         if self.shard.as_ref().is_some_and(|shard| shard.time() < now) {
             self.advance_home_clock(now);
         }

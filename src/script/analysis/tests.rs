@@ -1,8 +1,8 @@
 //! Tests of the analysis, with sources that it must accept and sources that it must not.
 
 use super::*;
+use crate::Kind;
 use crate::interpreter::Interpreter;
-use crate::{Kind};
 
 /// Every command has one key, its first argument.
 const CHECK: CallCheck = |site| site.is_key.get(1) == Some(&true);

@@ -80,7 +80,7 @@ impl Epochs {
     fn take_covered(&mut self, cx: &Context, stream: Option<(Place, u64)>) -> Syncing {
         (self.is_requested, self.attempts) = (false, 0);
         // While the AOF is being created, earlier writes are only in base files that are not complete.
-        let waiters = match cx.observatory.snapshots.log.complete.load(Relaxed) {
+        let waiters = match cx.server.persistence.log.complete.load(Relaxed) {
             true => take(&mut self.waiters).into_values().collect(),
             false => Vec::new(),
         };
@@ -108,7 +108,7 @@ impl Core {
     #[inline(never)]
     fn advance_epoch(&mut self) {
         let (aof, cx) = (&mut self.aof, &mut self.cx);
-        if !cx.observatory.snapshots.log.on.load(Relaxed) {
+        if !cx.server.persistence.log.on.load(Relaxed) {
             return aof.cancel_epoch(cx);
         }
         aof.continue_syncing(cx, &mut self.following);
@@ -117,7 +117,7 @@ impl Core {
         }
         let stream = self.following.feed_progress();
         note_unlogged(cx);
-        let dirty = cx.observatory.snapshots.log.dirty.list(cx.shards);
+        let dirty = cx.server.persistence.log.dirty.list(cx.shards);
         if dirty.is_empty() {
             aof.epochs.stage = Stage::Syncing(aof.epochs.take_covered(cx, stream));
             return aof.continue_syncing(cx, &mut self.following);
@@ -140,7 +140,7 @@ impl Aof {
     pub fn add_sync_waiter(&mut self, cx: &mut Context, waiter: SyncWaiter) {
         assert_eq!(cx.index, 0, "the first core schedules epochs");
         if matches!(self.epochs.stage, Stage::Syncing(_)) && !cx.journal().is_open()
-            || cx.observatory.snapshots.log.trouble().is_some()
+            || cx.server.persistence.log.trouble().is_some()
         {
             notify(cx, waiter, false);
         }
@@ -151,7 +151,7 @@ impl Aof {
 
     /// Updates a replica's fsync offset before the next regular epoch, if there is none or it has nothing to sync.
     pub fn refresh_synced_offset(&mut self, cx: &Context) {
-        let log = &cx.observatory.snapshots.log;
+        let log = &cx.server.persistence.log;
         note_unlogged(cx);
         self.epochs.is_requested |= log.complete.load(Relaxed)
             && matches!(self.epochs.stage, Stage::Idle)
@@ -162,7 +162,7 @@ impl Aof {
     pub fn on_new_files(&mut self, cx: &mut Context) {
         assert_eq!(cx.index, 0, "the first core schedules epochs");
         self.epochs.writer = EpochWriter::default();
-        if !cx.observatory.snapshots.log.on.load(Relaxed) {
+        if !cx.server.persistence.log.on.load(Relaxed) {
             self.cancel_epoch(cx);
         }
     }
@@ -194,7 +194,7 @@ impl Aof {
     #[cold]
     fn end_interval(&mut self, cx: &mut Context) {
         self.epochs.interval_from_ms = cx.clock.steady_ms();
-        let status = &cx.observatory.snapshots;
+        let status = &cx.server.persistence;
         if cx.config.no_appendfsync_on_rewrite && status.saves.under_way().is_some() {
             return;
         }
@@ -217,7 +217,7 @@ impl Aof {
     }
 
     fn may_begin_epoch(&self, cx: &Context) -> bool {
-        let (epochs, log) = (&self.epochs, &cx.observatory.snapshots.log);
+        let (epochs, log) = (&self.epochs, &cx.server.persistence.log);
         matches!(epochs.stage, Stage::Idle)
             && (epochs.is_requested || !epochs.waiters.is_empty() && log.complete.load(Relaxed))
             && cx.clock.steady_ms() >= epochs.retry_at_ms
@@ -245,7 +245,7 @@ impl Aof {
         }
         // Commits come first: once a split transaction is committed, all its shards are in the dirty set.
         let is_committed = held.iter_mut().all(|shard| cx.uncommitted(shard) == 0);
-        let status = &cx.observatory.snapshots.log;
+        let status = &cx.server.persistence.log;
         let dirty = status.dirty.list(cx.shards);
         let is_dirty = |shard: &Shard| dirty.binary_search(&(shard.index as u16)).is_ok();
         if !is_committed || held.iter().filter(|shard| is_dirty(shard)).count() < dirty.len() {
@@ -344,13 +344,13 @@ impl Aof {
 fn note_unlogged(cx: &Context) {
     let shard = cx.shard.as_ref().or(cx.reserved_shard.as_ref());
     if shard.is_some_and(|shard| shard.log.is_some() && !shard.effects.is_empty()) {
-        cx.observatory.snapshots.log.dirty.insert(cx.index);
+        cx.server.persistence.log.dirty.insert(cx.index);
     }
 }
 
 /// Whether epochs can make progress. After a failed fsync the logs may have a gap, until a rewrite replaces them.
 fn logs_are_usable(cx: &Context) -> bool {
-    let status = &cx.observatory.snapshots;
+    let status = &cx.server.persistence;
     status.log.on.load(Relaxed)
         && !status.log.health.summary().needs_rewrite()
         && !status.loading.blocks_data()

@@ -22,7 +22,7 @@ pub(super) struct PolicyChange {
 /// Whether the logs are written in another way than configured, and the disk allows a change.
 #[inline]
 fn is_change_due(cx: &Context) -> bool {
-    let log = &cx.observatory.snapshots.log;
+    let log = &cx.server.persistence.log;
     cx.config.appendonly
         && cx.wants_journal() != cx.journal().is_open()
         && log.on.load(Relaxed)
@@ -46,7 +46,7 @@ impl Aof {
         }
         self.flush_all(cx, held);
         self.policy.retry_at_ms = cx.clock.steady_ms() + RETRY_MS;
-        let (status, mut logs) = (&cx.observatory.snapshots, logs_of(held, |_| true));
+        let (status, mut logs) = (&cx.server.persistence, logs_of(held, |_| true));
         let are_usable = logs.len() == cx.shards
             && logs
                 .iter()
@@ -72,7 +72,7 @@ impl Aof {
             }
         } else {
             cx.journal().open(logs.into_iter());
-            (0..cx.shards).for_each(|shard| cx.observatory.core(shard).log_buffer.set(0));
+            (0..cx.shards).for_each(|shard| cx.server.observatory.core(shard).log_buffer.set(0));
             self.policy.retry_at_ms = 0;
         }
     }

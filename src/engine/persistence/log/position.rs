@@ -19,7 +19,7 @@ pub(super) struct Seen {
 pub(super) fn count_streamed(cx: &Context, shard: &mut Shard) {
     let bytes = shard.flow.as_mut().map(|flow| flow.take_sent());
     if let Some(bytes) = bytes.filter(|bytes| *bytes != 0) {
-        cx.observatory.snapshots.position.count(bytes);
+        cx.server.persistence.position.count(bytes);
     }
     // Some commands are replicated but not logged.
     if shard.log.as_mut().is_some_and(|log| log.on_streamed(bytes)) {
@@ -32,7 +32,7 @@ pub(super) fn queue_position(cx: &Context, shard: &mut Shard) -> bool {
     let log = shard.log.as_mut().filter(|_| shard.effects.is_empty());
     let is_queued = log.is_some_and(|log| log.queue_position());
     if is_queued {
-        cx.observatory.snapshots.log.dirty.insert(shard.index);
+        cx.server.persistence.log.dirty.insert(shard.index);
     }
     is_queued
 }
@@ -40,7 +40,7 @@ pub(super) fn queue_position(cx: &Context, shard: &mut Shard) -> bool {
 impl Aof {
     /// At shutdown: queues what [`Aof::position_tick`] may not have logged yet.
     pub(super) fn queue_final_position(&self, cx: &Context, shard: &mut Shard) {
-        let tracker = &cx.observatory.snapshots.position;
+        let tracker = &cx.server.persistence.position;
         if tracker.has_unlogged() || shard.index == 0 && self.position.logged.1 != tracker.version()
         {
             queue_position(cx, shard);
@@ -49,7 +49,7 @@ impl Aof {
 
     /// On the first core: logs the position once the writes have paused. Pings alone cause no append.
     pub(super) fn position_tick(&mut self, cx: &mut Context) {
-        let tracker = &cx.observatory.snapshots.position;
+        let tracker = &cx.server.persistence.position;
         let current = (tracker.counted(), tracker.version());
         let seen = &mut self.position;
         if std::mem::replace(&mut seen.counted, current.0) != current.0 || seen.logged == current {

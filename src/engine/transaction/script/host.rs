@@ -369,7 +369,7 @@ impl Host for ScriptHost<'_> {
             self.is_busy = true;
             self.begin_busy();
         }
-        self.turn_at = now.wrapping_add(self.core.cx.observatory.scale.ticks(TURN_NS));
+        self.turn_at = now.wrapping_add(self.core.cx.server.observatory.scale.ticks(TURN_NS));
         self.run_turn();
         if self.core.cx.stopping {
             self.core

@@ -354,7 +354,7 @@ fn deletes_documents(shard: &Shard, args: &Args<'_>, is_legacy: bool) -> Result<
 }
 
 /// Whether the command with this name drops an index.
-pub fn is_drop(command: &str) -> bool {
+fn is_drop(command: &str) -> bool {
     matches!(
         command,
         "FT.DROP" | "FT._DROPIFX" | "FT.DROPINDEX" | "FT._DROPINDEXIFX"

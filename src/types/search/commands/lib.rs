@@ -61,11 +61,12 @@ mod suggestions;
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
 pub use define::{
-    drop_index, guarded, is_drop, is_guarded, is_permitted, purge_batch, will_delete_documents,
+    drop_index, guarded, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
 pub use pipeline::memory_limit;
 pub use restore::check_definition;
-pub use sharing::{MERGE_WORDS, note_flush, purged_by_merge};
+use sharing::MERGE_WORDS;
+pub use sharing::{note_flush, purged_by_merge};
 
 /// The declarations of this crate's commands.
 pub const COMMANDS: &[Command] = &[

@@ -57,12 +57,15 @@ pub mod value;
 
 pub use document::{ARRAY_AS_SHAPE, DocId, Document, FieldValue, SortValue, Source, compare_keys};
 use error::{Error, IndexingError};
-pub use eval::{Explanation, Hit, Hits, Holdings, Loader, Match, Order, Profile, Scan, Search, Selection, Statistics, Survey};
+pub use eval::{
+    Explanation, Hit, Hits, Holdings, Loader, Match, Order, Profile, Scan, Search, Selection,
+    Statistics, Survey,
+};
 pub use highlight::Summary;
 pub use index::text::FieldMask;
 pub use index::{Index, IndexInfo, Revision, VisibleCount};
+use query::Knn;
 pub use query::{Filter, Query, QueryOptions, Scorer, TagScoring};
-use query::{Knn};
 use schema::{Language, Schema};
 pub use text::{MinLengths, edit_distance, fold};
 

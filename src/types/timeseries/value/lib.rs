@@ -24,11 +24,11 @@ mod tests;
 mod value;
 
 pub use aggregate::Summary;
-pub use chunk::{Sample};
 use chunk::Chunk;
+pub use chunk::Sample;
 pub use labels::{LABELS_MAX, Labels, Matcher};
+use rule::OpenBucket;
 pub use rule::{Compacted, Rule};
-use rule::{OpenBucket};
 pub use samples::Samples;
 pub use scan::{Aggregation, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan};
 pub use slotwise_foundation::base::key_link::Link;

@@ -14,7 +14,7 @@ mod stemmer;
 mod synonyms;
 mod tokenizer;
 
-pub use analyzer::{MinLengths};
+pub use analyzer::MinLengths;
 pub(super) use analyzer::{Derived, FIRST_WORD, StopWords, display, indexed_stem, sound, synonyms};
 pub use levenshtein::edit_distance;
 pub(super) use pattern::{Matcher, Pattern, Verdict};
