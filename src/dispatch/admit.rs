@@ -1,4 +1,4 @@
-//! Whether a command may run: the gates in their fixed order. They read flags and state, never a command's name.
+//! Whether a command may run: the checks in their fixed order. They read flags and state, never a command's name.
 
 use slotwise_foundation::codec::code::PATH_HASH_NAME;
 use slotwise_foundation::codec::problem::ForeignKey;
@@ -15,9 +15,9 @@ use super::spec::{Flags, Run};
 use super::table::{CommandTable, Registered};
 use crate::table::is_exec;
 
-/// State of the server that gates read.
+/// The state of the server that restricts which commands may run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Gates {
+pub struct Restrictions {
     /// Memory is used up and nothing can be evicted.
     pub out_of_memory: bool,
     /// The dataset is being loaded.
@@ -32,7 +32,7 @@ pub struct Gates {
     pub read_only: bool,
     /// A replica without its primary, which must not show its data.
     pub stale: bool,
-    /// A command with one of these flags may be refused: only for such a one the gates are checked one by one.
+    /// A command with one of these flags may be refused: only for such a command are the restrictions checked one by one.
     pub refused: Flags,
     /// Some log is slow: reads note which unsaved changes their replies depend on.
     pub notes_reads: bool,
@@ -116,16 +116,16 @@ pub fn misconfigured(trouble: Trouble) -> ErrorReply {
     }
 }
 
-/// Asks the gates in order: authentication, permissions, memory, subscriptions, loading.
+/// Runs the checks in order: authentication, permissions, memory, subscriptions, loading.
 pub fn admit(
     config: &Config,
     command: &Registered,
     client: &Client,
     args: &Args<'_>,
-    gates: Gates,
+    restrictions: Restrictions,
 ) -> Result<(), Refusal> {
     admit_client(config, command, client, args)?;
-    admit_now(command, client, gates)
+    admit_now(command, client, restrictions)
 }
 
 /// The first half: the client's permissions. Between the halves a cluster redirects requests for other nodes.
@@ -152,9 +152,13 @@ pub fn admit_client(
 }
 
 /// The second half: the state of the server.
-pub fn admit_now(command: &Registered, client: &Client, gates: Gates) -> Result<(), Refusal> {
+pub fn admit_now(
+    command: &Registered,
+    client: &Client,
+    restrictions: Restrictions,
+) -> Result<(), Refusal> {
     let flags = command.spec.flags;
-    if gates.out_of_memory && flags.has(Flags::DENYOOM) {
+    if restrictions.out_of_memory && flags.has(Flags::DENYOOM) {
         return Err(Refusal::Error(ErrorReply::OUT_OF_MEMORY));
     }
     // EXEC is refused like the commands that it would run.
@@ -166,35 +170,35 @@ pub fn admit_now(command: &Registered, client: &Client, gates: Gates) -> Result<
             is_declared || queue.any(|queued| queued.command.spec.flags.has(flag) == with)
         })
     };
-    let refused = match gates.trouble {
+    let refused = match restrictions.trouble {
         // No acknowledged write is in danger, so PING is still answered: a probe without a PONG would restart the server.
         Some(Trouble::Room(_)) => Flags::WRITE,
         _ => Flags::WRITE.and(Flags::TELLS_TROUBLE),
     };
-    if let Some(trouble) = gates.trouble
+    if let Some(trouble) = restrictions.trouble
         && (flags.any(refused) || queued(Flags::WRITE, true))
     {
         return Err(Refusal::Error(misconfigured(trouble)));
     }
-    if gates.lacks_replicas && (flags.has(Flags::WRITE) || queued(Flags::WRITE, true)) {
+    if restrictions.lacks_replicas && (flags.has(Flags::WRITE) || queued(Flags::WRITE, true)) {
         return Err(Refusal::Error(ErrorReply::NO_REPLICAS));
     }
-    if gates.read_only && (flags.has(Flags::WRITE) || queued(Flags::WRITE, true)) {
+    if restrictions.read_only && (flags.has(Flags::WRITE) || queued(Flags::WRITE, true)) {
         return Err(Refusal::Error(ErrorReply::READONLY));
     }
     if client.subscribed && !client.resp3 && !flags.has(Flags::WHILE_SUBSCRIBED) {
         return Err(Refusal::Error(ErrorReply::subscribed(&command.name)));
     }
-    if gates.stale && (!flags.has(Flags::STALE) || queued(Flags::STALE, false)) {
+    if restrictions.stale && (!flags.has(Flags::STALE) || queued(Flags::STALE, false)) {
         return Err(Refusal::Error(ErrorReply::MASTERDOWN));
     }
     let needs_data = !flags.has(Flags::BESIDE_DATA);
     let disturbs = || flags.has(Flags::NO_ASYNC_LOADING) || queued(Flags::NO_ASYNC_LOADING, true);
-    if gates.loading_beside && needs_data && disturbs() {
+    if restrictions.loading_beside && needs_data && disturbs() {
         return Err(Refusal::Error(ErrorReply::LOADING));
     }
     let asks = || !flags.has(Flags::LOADING) || queued(Flags::LOADING, false);
-    if gates.loading && needs_data && asks() {
+    if restrictions.loading && needs_data && asks() {
         return Err(Refusal::Error(ErrorReply::LOADING));
     }
     Ok(())

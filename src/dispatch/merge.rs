@@ -4,7 +4,7 @@ use crate::spec::{Merge, MergeFn};
 use slotwise_foundation::base::bytes::append;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{Lent, Reply};
+use slotwise_foundation::resp::{Insertion, Reply};
 
 /// Merges the parts' replies, in the order of the shards. The first error is the reply.
 pub fn merge(how: Merge, args: &Args<'_>, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
@@ -47,7 +47,7 @@ fn merge_with<'a>(
 /// Merges the shards' replies to their shares of one request. `owners` has, for each key in order, the index of its shard in
 /// `shares`, which is scratch space and all `None` between calls. `reply_of` is called once for each of these shards.
 ///
-/// A long string may be missing from its share. `move_lent` gets its shard, the bytes after its header and its offset in the merged
+/// A long string may be missing from its share. `move_insertion` gets its shard, the bytes after its header and its offset in the merged
 /// reply, and returns whether it is.
 #[inline]
 pub fn merge_by_key<'a>(
@@ -56,7 +56,7 @@ pub fn merge_by_key<'a>(
     owners: &[u16],
     shares: &mut [Option<&'a [u8]>],
     mut reply_of: impl FnMut(usize) -> &'a [u8],
-    mut move_lent: impl FnMut(usize, &[u8], usize) -> bool,
+    mut move_insertion: impl FnMut(usize, &[u8], usize) -> bool,
     reply: &mut Reply<'_>,
 ) {
     if let Merge::With(function) = how {
@@ -81,9 +81,9 @@ pub fn merge_by_key<'a>(
         if how == Merge::Interleave && error.is_none() {
             let length = match line_number(rest) {
                 (bytes @ 0.., line) if rest[0] == b'$' => {
-                    let is_lent = bytes as usize >= Lent::SHORTEST
-                        && move_lent(owner, &rest[line..], reply.written() + line);
-                    line + 2 + if is_lent { 0 } else { bytes as usize }
+                    let is_inserted = bytes as usize >= Insertion::SHORTEST
+                        && move_insertion(owner, &rest[line..], reply.written() + line);
+                    line + 2 + if is_inserted { 0 } else { bytes as usize }
                 }
                 (_, line) => line,
             };

@@ -1,7 +1,7 @@
 //! Whether a user may run a command: the keys and channels that the command declares are checked against the user's
 //! permissions.
 //!
-//! The gates check this (`admit.rs`), EXEC checks again, and so does a script for each of its calls. For an
+//! Admission checks this (`admit.rs`), EXEC checks again, and so does a script for each of its calls. For an
 //! unrestricted user nothing is checked: the connection remembers that.
 
 use smallvec::SmallVec;

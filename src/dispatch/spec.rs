@@ -1,4 +1,4 @@
-//! What a command is: one declaration from which routing, gates, ACL categories, COMMAND and the documentation follow.
+//! What a command is: one declaration from which routing, admission, ACL categories, COMMAND and the documentation follow.
 //!
 //! A command group's file declares its commands next to their handlers; `table.rs` gathers them. `..Command::PLAIN`
 //! supplies a default for every field that a declaration omits.
@@ -25,7 +25,7 @@ pub struct Command {
     pub name: &'static str,
     /// How many arguments it takes, the name (and the container's name) included.
     pub arity: Arity,
-    /// What gates and tools need to know.
+    /// What admission and tools need to know.
     pub flags: Flags,
     /// The special treatment that it needs. A subcommand without any has that of its container.
     pub behavior: Behavior,

@@ -89,7 +89,7 @@ impl Context {
             && (next.home != self.index && !next.runs_anywhere() || !self.scripting.runs())
         {
             link.unschedule();
-            if next.arrive(owner, Outcome::Lent(shard)) {
+            if next.arrive(owner, Outcome::Insertion(shard)) {
                 self.on_complete(next);
                 return None;
             }

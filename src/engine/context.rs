@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use slotwise_dispatch::admit::Gates;
+use slotwise_dispatch::admit::Restrictions;
 use slotwise_dispatch::client::CoreView;
 use slotwise_dispatch::table::{CommandTable, commands};
 use slotwise_foundation::base::allocator::Allocation;
@@ -66,7 +66,7 @@ pub(crate) struct Context {
     pub monitors: Arc<Vec<(u16, u64)>>,
     pub monitor_queue: MonitorQueue,
     pub role: Role,
-    pub restrictions: Gates,
+    pub restrictions: Restrictions,
     pub pause: Pause,
     pub slots: Slots,
     /// The state of this server's standalone group.
@@ -129,7 +129,7 @@ impl Context {
             monitors: Arc::default(),
             monitor_queue: MonitorQueue::default(),
             role: Role::default(),
-            restrictions: Gates::default(),
+            restrictions: Restrictions::default(),
             pause: Pause::default(),
             slots: Slots::default(),
             member: Default::default(),

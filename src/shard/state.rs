@@ -11,7 +11,7 @@ use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::base::clock::Moment;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::config::Config;
-use slotwise_foundation::resp::Lent;
+use slotwise_foundation::resp::Insertion;
 use slotwise_foundation::resp::request::Key;
 use slotwise_foundation::structures::quicklist;
 use slotwise_script::Scripts;
@@ -138,7 +138,7 @@ pub struct Shard {
     /// Pending pushes: pub/sub messages, keyspace events and invalidations.
     pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
-    pub shared_strings: Vec<Lent>,
+    pub shared_strings: Vec<Insertion>,
     /// What the last handler has returned for a worker thread, until the engine takes it.
     pub job: Option<Box<Job>>,
     /// Runs a removal on a worker thread. It gets the key, whose requests wait, and the memory that the removal frees.

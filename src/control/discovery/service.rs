@@ -230,7 +230,7 @@ impl Service for Member {
         } else if !command.spec.flags.has(Flags::NO_AUTH) {
             check_client(port, client)?;
         }
-        admit::admit_now(command, client, admit::Gates::default())
+        admit::admit_now(command, client, admit::Restrictions::default())
             .map_err(|refusal| refusal.into_reply(&client.user, command))?;
         port.count(command, client);
         match command.name.as_str() {

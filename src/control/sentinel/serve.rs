@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::users::changed_users;
 use slotwise_commands::server::connection::{is_selected, list_lines};
-use slotwise_dispatch::admit::{self, Gates};
+use slotwise_dispatch::admit::{self, Restrictions};
 use slotwise_dispatch::client::{Client, Context, CoreView, ReplyMode, Step};
 use slotwise_dispatch::permit::Refusal;
 use slotwise_dispatch::spec::Run;
@@ -130,7 +130,7 @@ impl Port {
         args: &Args<'_>,
     ) -> Result<(), ErrorReply> {
         let refused = |refusal: Refusal| refusal.into_reply(&client.user, command);
-        admit::admit(&self.config, command, client, args, Gates::default()).map_err(refused)
+        admit::admit(&self.config, command, client, args, Restrictions::default()).map_err(refused)
     }
 
     /// Takes note of an admitted command.

@@ -136,7 +136,7 @@ fn measure_held(cx: &Context, connection: &mut Connection, input: usize) {
         held[0] = pacing.grant.as_ref().map_or(0, Reserved::get);
         held[usize::from(pacing.is_stalled)] += bytes;
     }
-    let (before, all) = (pacing.held_bytes, &cx.server);
+    let (before, all) = (pacing.held_bytes, &cx.server.observatory);
     pacing.held_bytes = held;
     for at in (0..2).filter(|at| held[*at] != before[*at]) {
         let change = held[at].wrapping_sub(before[at]) as u64;

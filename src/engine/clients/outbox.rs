@@ -12,7 +12,8 @@ use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::{BusMessage, Durability, Push};
 use slotwise_shard::mesh::push_queue::{AFTER, Addressed, PushOrder};
 use slotwise_shard::pubsub::{
-    Change, ChangedKeys, EventListeners, Form, Group, Invalidation, Outgoing, Topic, Tracker,
+    Change, ChangedKeys, EventListeners, Form, Invalidation, Outgoing, PrefixTrackers, Topic,
+    Tracker,
 };
 use slotwise_shard::replication::commit::Dependency;
 use slotwise_shard::transaction::Announcement;
@@ -29,7 +30,7 @@ const UNSTAMPED: PushOrder = (u64::MAX, AFTER);
 const BACKLOG_MAX: usize = 64 << 20;
 
 /// For each tracked prefix: the keys that have changed.
-type Broadcast = Vec<(Arc<Group>, ChangedKeys)>;
+type Broadcast = Vec<(Arc<PrefixTrackers>, ChangedKeys)>;
 
 /// Outgoing messages of a core.
 #[derive(Default)]
@@ -309,7 +310,7 @@ impl Outbox {
             } => {
                 self.acks.note_prefix_trackers(client, &group);
 
-                let is_known = |(known, _): &(Arc<Group>, _)| Arc::ptr_eq(known, &group);
+                let is_known = |(known, _): &(Arc<PrefixTrackers>, _)| Arc::ptr_eq(known, &group);
                 let position = self.broadcast.iter().position(is_known).unwrap_or_else(|| {
                     self.broadcast.push((group, ChangedKeys::default()));
                     self.broadcast.len() - 1

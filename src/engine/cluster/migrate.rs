@@ -371,7 +371,7 @@ impl Core {
                 unreachable!("a connection keeps its place until its MIGRATE has ended");
             };
             let Some(mut migrating) = self.migrations.under_way.remove(&place.index) else {
-                let Some(Continuation::Lent(exec)) =
+                let Some(Continuation::Insertion(exec)) =
                     self.clients.suspended.begun.remove(&place.index)
                 else {
                     unreachable!("it is an EXEC that has waited for a commit");

@@ -181,7 +181,7 @@ impl Core {
             tries,
         });
         cx.await_commit(condition, CommitGated::Exec(connection.place), &exec.held);
-        let task = Continuation::Lent(ShardsTask::Exec(exec));
+        let task = Continuation::Insertion(ShardsTask::Exec(exec));
         self.clients.suspended.suspend(connection, task);
         Some(held)
     }

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use slotwise_foundation::base::in_flight::{Buffered, Reserved, allocated};
-use slotwise_foundation::resp::{Lent, LentText};
+use slotwise_foundation::resp::{InsertedText, Insertion};
 use slotwise_foundation::structures::table::prefetch_spare;
 
 use self::block::{Block, BlockList};
@@ -237,9 +237,9 @@ impl Output {
     }
 
     /// Appends a reply and the texts that belong into it. A large one is not copied.
-    pub fn append(&mut self, mut reply: Vec<u8>, mut inserted: Vec<Lent>) {
+    pub fn append(&mut self, mut reply: Vec<u8>, mut inserted: Vec<Insertion>) {
         if inserted.is_empty() {
-            inserted.extend(Lent::detach(&mut reply, 0, 0));
+            inserted.extend(Insertion::detach(&mut reply, 0, 0));
         }
         inserted
             .iter_mut()
@@ -268,7 +268,7 @@ impl Output {
     }
 
     /// Inserts long strings into what was written to the buffer since the last block was closed.
-    pub fn insert(&mut self, inserted: &mut Vec<Lent>) {
+    pub fn insert(&mut self, inserted: &mut Vec<Insertion>) {
         let Some(first) = inserted.first() else {
             return;
         };
@@ -285,21 +285,21 @@ impl Output {
     }
 
     /// Appends a long text, usually without copying it.
-    fn append_text(&mut self, text: LentText) {
+    fn append_text(&mut self, text: InsertedText) {
         let is_early = self.owed() < GATHERED_BYTES_MAX;
         match text {
-            LentText::Value(text) => self.append_shared(Shared::Value(text)),
+            InsertedText::Value(text) => self.append_shared(Shared::Value(text)),
             // A worker's short reply leaves in one send with what follows it, such as an invalidation.
-            LentText::Owned(bytes) if is_early && bytes.len() < KEEP_BYTES => {
+            InsertedText::Owned(bytes) if is_early && bytes.len() < KEEP_BYTES => {
                 self.current.extend_from_slice(&bytes);
             }
             // TLS can encrypt a written block in place.
-            LentText::Owned(bytes) if is_early && bytes.len() < PIECE_BYTES => {
+            InsertedText::Owned(bytes) if is_early && bytes.len() < PIECE_BYTES => {
                 self.close();
                 self.current = bytes;
                 self.close();
             }
-            LentText::Owned(bytes) => {
+            InsertedText::Owned(bytes) => {
                 self.closed_bytes += bytes.len();
                 self.append_shared(Shared::Owned(bytes));
             }

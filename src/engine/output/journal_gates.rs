@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::net::{AwaitedGates, Connection, Exposure, Hold};
-use slotwise_dispatch::spec::{Flags, Group, Reveals};
+use slotwise_dispatch::spec::{Flags, Reveals};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::base::slot::{Slot, shard_of};

@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use crate::net::{AwaitedGates, Connection, Hold};
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::{CoreMessage, Push, Writer};
-use slotwise_shard::pubsub::{Group, Tracker};
+use slotwise_shard::pubsub::{PrefixTrackers, Tracker};
 
 use crate::clients::Clients;
 use crate::clients::outbox::Outbox;
@@ -51,7 +51,7 @@ pub(crate) struct PushAcks {
     /// The cores of the clients that receive those pushes.
     cores: Cores,
     /// The tracked prefixes whose clients are already included in `cores`. This avoids visiting those clients again for each key.
-    prefixes: Vec<Arc<Group>>,
+    prefixes: Vec<Arc<PrefixTrackers>>,
     /// Writers whose pushes will be sent at the end of this iteration.
     asked: Vec<Writer>,
     /// Writers whose pushes were sent in the previous iteration, and who are acknowledged next.
@@ -95,8 +95,8 @@ impl PushAcks {
     }
 
     /// Records that a command of `client` has caused an invalidation for all clients that track a prefix.
-    pub fn note_prefix_trackers(&mut self, client: u64, prefix: &Arc<Group>) {
-        let is_known = |known: &Arc<Group>| Arc::ptr_eq(known, prefix);
+    pub fn note_prefix_trackers(&mut self, client: u64, prefix: &Arc<PrefixTrackers>) {
+        let is_known = |known: &Arc<PrefixTrackers>| Arc::ptr_eq(known, prefix);
         if self.client == client && self.prefixes.iter().any(is_known) {
             return;
         }

@@ -11,7 +11,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::net::{Connection, Hold};
 use slotwise_dispatch::keys::key_places;
-use slotwise_dispatch::spec::{Behavior, Command, Extent, Flags, Group, Run};
+use slotwise_dispatch::spec::{Command, Extent, Flags, Run};
 use slotwise_dispatch::table::{CommandTable, Registered};
 use slotwise_foundation::base::slot::{Slot, key_slot};
 use slotwise_foundation::resp::request::Args;

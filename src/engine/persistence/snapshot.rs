@@ -16,7 +16,6 @@ use std::time::Duration;
 use slotwise_commands::server::admin::save_here;
 use slotwise_dispatch::client::Client;
 use slotwise_dispatch::keys::key_places;
-use slotwise_dispatch::spec::Group;
 use slotwise_dispatch::table::Registered;
 use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::base::affinity::Helper;

@@ -8,7 +8,7 @@ use crate::net::{Awaited, Batch, Connection, Summary};
 use slotwise_dispatch::client::ReplyMode;
 use slotwise_dispatch::spec::Flags;
 use slotwise_foundation::base::clock::ticks;
-use slotwise_foundation::resp::{ErrorReply, Lent};
+use slotwise_foundation::resp::{ErrorReply, Insertion};
 use slotwise_shard::mesh::{Fragment, Place};
 
 use slotwise_shard::transaction::plan::Order;
@@ -30,7 +30,7 @@ impl CommandLog {
         cx: &mut Context,
         connection: &mut Connection,
         batch: &Batch,
-        strings: &mut [VecDeque<Lent>],
+        strings: &mut [VecDeque<Insertion>],
     ) -> Option<()> {
         if cx.restrictions.notes_reads {
             is_unaffected(cx, connection); // the replies have passed the gates of other cores
@@ -40,7 +40,7 @@ impl CommandLog {
         let mut inserted = batch.assemble(out, strings, |command, args, spent, bytes| {
             self.count_run(cx, cx.table.by_id(command), args, spent, bytes);
             // Each shard has checked only its share. One value can always be read.
-            if bytes > Lent::SHORTEST
+            if bytes > Insertion::SHORTEST
                 && args.len() > 2
                 && cx.table.by_id(command).spec.flags.has(Flags::READONLY)
                 && cx.config.reply_budget().check(bytes).is_err()
@@ -235,7 +235,7 @@ impl Core {
                 other_bytes += extras.pushed_bytes;
                 connection.pacing.pushed_bytes += extras.pushed_bytes;
                 summary.spent = summary.spent.max(section.spent); // it now includes the time of workers
-                strings.push(extras.lent.into());
+                strings.push(extras.inserted.into());
                 blocked = blocked.take().or(extras.blocked);
                 is_over_budget |= extras.is_over_budget;
             });

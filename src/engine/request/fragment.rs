@@ -11,7 +11,7 @@ use slotwise_foundation::base::clock::{Moment, ticks, unix_us};
 use slotwise_foundation::base::in_flight::Buffered;
 use slotwise_foundation::base::slot::shard_of;
 use slotwise_foundation::resp::request::{Args, KeyHash};
-use slotwise_foundation::resp::{ErrorReply, Lent, Reply};
+use slotwise_foundation::resp::{ErrorReply, Insertion, Reply};
 use slotwise_foundation::structures::table::prefetch_spare;
 use slotwise_shard::mesh::Fragment;
 use slotwise_shard::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
@@ -336,7 +336,7 @@ impl<'a> Execution<'a> {
             && let [shard] = &mut self.held[..]
             && self.is_section_plain
             && self.section.extras.is_none()
-            && start - self.replies.from < Lent::DETACHED_MIN
+            && start - self.replies.from < Insertion::DETACHED_MIN
             && !core.memory.is_short()
             && core.cx.can_run(shard, || Some(fragment.key(request)?.slot))
         {

@@ -24,7 +24,7 @@ use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::base::in_flight::Reserved;
 use slotwise_foundation::base::pool::{Fallback, Pool};
 use slotwise_foundation::base::sys;
-use slotwise_foundation::resp::Lent;
+use slotwise_foundation::resp::Insertion;
 use slotwise_foundation::resp::request::Key;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_foundation::structures::deferred::Removal;
@@ -446,10 +446,14 @@ impl CommandLog {
             section.spent += spent;
             self.count_run(cx, command, &long.args.args(caller), spent, reply.len());
             reply.pop(); // `reserve_reply` has written the last byte
-            let index = extras.lent.partition_point(|it| it.at <= at);
-            extras.lent.insert(index, Lent::owned(at, reply));
+            let index = extras.inserted.partition_point(|it| it.at <= at);
+            extras.inserted.insert(index, Insertion::owned(at, reply));
         }
-        extras.is_over_budget |=
-            extras.lent.iter().map(|it| it.text.len()).sum::<usize>() > section.reply_budget;
+        extras.is_over_budget |= extras
+            .inserted
+            .iter()
+            .map(|it| it.text.len())
+            .sum::<usize>()
+            > section.reply_budget;
     }
 }

@@ -73,7 +73,7 @@ impl Clients {
     fn has_running_requests(&self, connection: &Connection) -> bool {
         match self.suspended.begun.get(&connection.place.index) {
             Some(Continuation::Batch) => connection.client.primary,
-            Some(Continuation::Lent(_)) => true,
+            Some(Continuation::Insertion(_)) => true,
             _ => connection
                 .batch
                 .as_ref()

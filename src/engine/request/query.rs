@@ -17,7 +17,7 @@ use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::base::in_flight::{Buffered, allocated};
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
-use slotwise_foundation::resp::{ErrorReply, Lent};
+use slotwise_foundation::resp::{ErrorReply, Insertion};
 use slotwise_search_commands::{guarded, memory_limit};
 use slotwise_shard::Shard;
 use slotwise_shard::mesh::large_queries::Ticket;
@@ -322,7 +322,9 @@ impl Core {
                 if bytes > COPIED_BYTES_MAX && connection.client.reply_mode == ReplyMode::On =>
             {
                 out.extend(reply.pop()); // an inserted text must be followed by something
-                connection.output.insert(&mut vec![Lent::owned(at, reply)]);
+                connection
+                    .output
+                    .insert(&mut vec![Insertion::owned(at, reply)]);
             }
             Ok(reply) => out.extend_from_slice(&reply),
         }

@@ -21,8 +21,8 @@ use crate::transaction::pending::ShardsTask;
 
 /// What a request that has begun waits for, with the state from which it continues.
 pub(crate) enum Continuation {
-    /// Lent shards, and what to do with them.
-    Lent(ShardsTask),
+    /// Insertion shards, and what to do with them.
+    Insertion(ShardsTask),
     /// Answers of other cores.
     Answers {
         answers: Vec<Option<CoreAnswer>>,

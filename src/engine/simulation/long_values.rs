@@ -5,16 +5,16 @@
 
 use crate::net::{LONG_MIN, LongStreak};
 use slotwise_foundation::base::random::Random;
-use slotwise_foundation::resp::LENT_MIN;
+use slotwise_foundation::resp::INSERTED_MIN;
 
 use super::workload::{Meaning, Op, Workload};
 use super::{check_seeds, one_in, pick, simulate_workload};
 
 /// From 8 KB on, a request borrows a parked shard. The last two are the size of an output block, and a length at which the rest of any argument is received directly.
 const THRESHOLDS: [usize; 8] = [
-    LENT_MIN,
-    LENT_MIN,
-    LENT_MIN,
+    INSERTED_MIN,
+    INSERTED_MIN,
+    INSERTED_MIN,
     8 << 10,
     LONG_MIN,
     LongStreak::REQUEST_BYTES_MIN,

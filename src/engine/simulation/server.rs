@@ -86,7 +86,7 @@ impl Server {
             let parts = CoreParts {
                 shard,
                 links: links.clone(),
-                state: state.clone(),
+                server: state.clone(),
                 config: config.clone(),
                 users: users.clone(),
                 cpus: shards,

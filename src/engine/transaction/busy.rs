@@ -73,7 +73,7 @@ impl Core {
             match self.clients.suspended.begun.get(&transaction.place.index) {
                 _ if matches!(transaction.work, Work::Batch { .. }) => true,
                 _ if transaction.is_split() => is_stuck,
-                Some(Continuation::Lent(
+                Some(Continuation::Insertion(
                     ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Watch(..),
                 )) => is_stuck,
                 _ => false,
@@ -270,7 +270,7 @@ impl Core {
         };
         connection.state.end_wait(Awaited::Task);
         match pending {
-            Some(Continuation::Lent(ShardsTask::Exec(exec))) => {
+            Some(Continuation::Insertion(ShardsTask::Exec(exec))) => {
                 connection.client.watching = exec.watching;
                 if let Some(wait) = exec.commit_wait {
                     wait.cancel(&mut self.cx);
@@ -278,11 +278,11 @@ impl Core {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, exec.command);
             }
-            Some(Continuation::Lent(ShardsTask::Plan(command, ..))) => {
+            Some(Continuation::Insertion(ShardsTask::Plan(command, ..))) => {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);
             }
-            Some(Continuation::Lent(ShardsTask::Watch(_, args))) => {
+            Some(Continuation::Insertion(ShardsTask::Watch(_, args))) => {
                 add_late_watches(
                     &mut self.cx,
                     &mut connection,

@@ -14,7 +14,7 @@ use slotwise_dispatch::spec::{Behavior, Flags, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::in_flight::{Buffered, allocated};
 use slotwise_foundation::resp::request::{Args, OwnedArgs, Span};
-use slotwise_foundation::resp::{ErrorReply, Lent, Reply};
+use slotwise_foundation::resp::{ErrorReply, Insertion, Reply};
 use slotwise_shard::acl;
 use slotwise_shard::mesh::control_message::ControlAsk;
 use slotwise_shard::mesh::message::CoreMessage;
@@ -48,7 +48,7 @@ pub(crate) struct Exec {
     pub held: Held,
     pub out: Vec<u8>,
     /// The large replies and long strings, which belong into `out`.
-    inserted: Vec<Lent>,
+    inserted: Vec<Insertion>,
     /// Their length. All of it counts toward the limits, because the EXEC may overwrite each string that it has read.
     inserted_bytes: usize,
     /// The memory of those that no key holds.
@@ -98,7 +98,7 @@ impl Exec {
             self.out.truncate(start);
             self.inserted.truncate(earlier);
         } else if self.inserted.len() == earlier {
-            let detached = Lent::detach(&mut self.out, start, start + self.inserted_bytes);
+            let detached = Insertion::detach(&mut self.out, start, start + self.inserted_bytes);
             self.inserted.extend(detached);
         }
         for inserted in &mut self.inserted[earlier..] {
@@ -342,7 +342,7 @@ impl Core {
                 &args,
             );
             let (bytes, mut is_too_large) = (start + exec.inserted_bytes, false);
-            if bytes >= Lent::DETACHED_MIN && !caller.primary {
+            if bytes >= Insertion::DETACHED_MIN && !caller.primary {
                 let verdict = self.cx.check_replies(
                     queued.command,
                     [bytes; 2],

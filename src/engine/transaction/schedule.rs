@@ -44,7 +44,7 @@ impl Core {
             self.cx.counters().waits.add(1);
             self.clients
                 .suspended
-                .suspend(connection, Continuation::Lent(task));
+                .suspend(connection, Continuation::Insertion(task));
             return self.transactions.add(Transaction::new(
                 self.cx.index,
                 connection.place,
@@ -281,7 +281,7 @@ impl Core {
                 .begun
                 .remove(&transaction.place.index);
             let connection = self.clients.connections.take(transaction.place);
-            let (Some(Continuation::Lent(task)), Some(mut connection)) = (pending, connection)
+            let (Some(Continuation::Insertion(task)), Some(mut connection)) = (pending, connection)
             else {
                 self.release_shards(held);
                 continue;

@@ -2,7 +2,7 @@
 //!
 //! - `encode.rs`: appends lines with a number, and bulk strings
 //! - `error.rs`: every error text a client can read, in one place, because clients match on them byte for byte
-//! - `lent.rs`: long parts of replies that stay outside the buffer of replies
+//! - `insertion.rs`: long parts of replies that stay outside the buffer of replies
 //! - `parser.rs`: requests out of bytes, in place
 //! - `reply.rs`: a reply on its way into the output buffer, in RESP2 or RESP3
 //! - `request.rs`: a request as a handler sees it: arguments that point into the bytes as they arrived, copied nowhere
@@ -11,7 +11,7 @@
 
 mod encode;
 pub mod error;
-mod lent;
+mod insertion;
 pub mod parser;
 pub mod reply;
 pub mod request;
@@ -19,6 +19,6 @@ pub mod uri;
 pub mod value;
 
 pub use error::ErrorReply;
-pub use lent::{LENT_MIN, Lent, LentText};
+pub use insertion::{INSERTED_MIN, InsertedText, Insertion};
 pub use reply::Reply;
 pub use request::{Args, Caller, Key, Span, encode_command, write_command};

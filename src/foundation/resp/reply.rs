@@ -8,7 +8,7 @@
 
 use super::encode;
 use super::error::ErrorReply;
-use super::lent::{Lent, LentText};
+use super::insertion::{InsertedText, Insertion};
 use crate::base::allocator::grow_large;
 use crate::base::budget::{Budget, OverBudget, process_bytes_max};
 use crate::base::number;
@@ -187,13 +187,13 @@ impl<'a> Reply<'a> {
     }
 
     /// A bulk string whose bytes the reader puts in.
-    pub fn bulk_lent(&mut self, text: TextReader) -> Lent {
+    pub fn bulk_inserted(&mut self, text: TextReader) -> Insertion {
         self.header(b'$', text.len() as i64);
         let at = self.out.len();
         self.out.extend_from_slice(b"\r\n");
-        Lent {
+        Insertion {
             at,
-            text: LentText::Value(text),
+            text: InsertedText::Value(text),
         }
     }
 

@@ -121,7 +121,7 @@ pub struct Caller {
     pub readonly: bool,
     /// Its user may write some keys that it may not read.
     pub has_write_only_keys: bool,
-    /// Long strings can be lent to its reply (`Shard::shared_strings`).
+    /// Long strings can be inserted into its reply without a copy (`Shard::shared_strings`).
     pub borrows: bool,
     /// The request can wait for a worker thread (`shard/job.rs`).
     pub waits: bool,

@@ -7,14 +7,14 @@
 //! Transactions that write on several shards get consecutive *commit numbers*, in the global order. Each counts its own unlogged
 //! fragments, so only the last one touches state that all cores share.
 
+use super::frontier::Frontier;
 use super::sync::{AtomicU64, AtomicUsize, Ordering};
-use super::watermark::Watermark;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub struct Commits {
     last_number: AtomicU64,
-    committed: Watermark<()>,
+    committed: Frontier<()>,
 }
 
 /// The progress of one transaction towards its commit.

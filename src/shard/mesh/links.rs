@@ -14,6 +14,7 @@ use super::commits::Commits;
 use super::control_message::ControlMessage;
 use super::flow::Stamps;
 use super::fragment::Envelope;
+use super::frontier::Frontier;
 use super::inbox::Inbox;
 use super::locks::Locks;
 use super::message::{CoreMessage, LateWatch};
@@ -24,7 +25,6 @@ use super::sleep::Sleep;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, Padded, lock};
 use super::time::SharedTime;
 use super::waiters::CrossShardWaiters;
-use super::watermark::Watermark;
 
 /// What the queues of the shards hold.
 pub trait Sequenced: Clone {
@@ -254,7 +254,7 @@ pub struct Links<S, T> {
     /// The last sequence number that was drawn.
     last_sequence: Padded<AtomicU64>,
     /// Up to which sequence number the transactions are in all their queues.
-    enqueued: Watermark<Vec<T>>,
+    enqueued: Frontier<Vec<T>>,
     /// The time of the next transactions. Only the core that advances `enqueued` locks it.
     next_time: Padded<Mutex<Arc<SharedTime>>>,
     /// See [`Links::barrier`].
@@ -292,7 +292,7 @@ impl<S, T: Sequenced> Links<S, T> {
             cores: (0..shards).map(|_| CoreLink::new()).collect(),
             control: CoreLink::new(),
             last_sequence: Padded::default(),
-            enqueued: Watermark::default(),
+            enqueued: Frontier::default(),
             next_time: Padded::default(),
             barrier: Padded::default(),
             commits: Commits::default(),

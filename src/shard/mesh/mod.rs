@@ -22,13 +22,14 @@
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 //! - `time.rs`: the time that the fragments of a split transaction share
 //! - `waiters.rs`: the hash slots of clients that are blocked across shards
-//! - `watermark.rs`: the number up to which work is complete, when threads complete it in any order
+//! - `frontier.rs`: the number up to which work is complete, when threads complete it in any order
 
 pub mod allowance;
 mod commits;
 pub mod control_message;
 pub mod flow;
 pub mod fragment;
+mod frontier;
 mod inbox;
 pub mod large_queries;
 mod links;
@@ -46,7 +47,6 @@ mod sleep;
 pub mod sync;
 mod time;
 mod waiters;
-mod watermark;
 
 pub use commits::{Commit, Commits};
 pub use fragment::{Envelope, Fragment};

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::replication::commit::Dependency;
 use slotwise_foundation::base::in_flight::{Buffered, allocated};
-use slotwise_foundation::resp::Lent;
+use slotwise_foundation::resp::Insertion;
 use slotwise_store::keyspace::blocked::Waiter;
 
 use super::locks::Lock;
@@ -50,9 +50,9 @@ const _: () = assert!(size_of::<Section>() <= 64);
 #[derive(Default)]
 pub struct Extras {
     /// Long strings that belong into the replies, with their offsets in the fragment's output.
-    pub lent: Vec<Lent>,
+    pub inserted: Vec<Insertion>,
     /// The memory of those that no key holds any more.
-    pub lent_memory: Buffered,
+    pub inserted_memory: Buffered,
     /// The replies exceeded the budget and were dropped.
     pub is_over_budget: bool,
     /// The number of `Push::ReplyMark` that it has caused.
@@ -76,15 +76,15 @@ pub struct Extras {
 impl Extras {
     /// Counts the strings that only these replies hold as in flight.
     pub fn measure(&mut self) {
-        self.lent.iter_mut().for_each(Lent::adopt);
-        let owned: usize = self.lent.iter().map(Lent::owned_bytes).sum();
-        self.lent_memory.set(owned + allocated(&self.lent));
+        self.inserted.iter_mut().for_each(Insertion::adopt);
+        let owned: usize = self.inserted.iter().map(Insertion::owned_bytes).sum();
+        self.inserted_memory.set(owned + allocated(&self.inserted));
     }
 
     /// Follows replies that have moved this many bytes towards the start of the output. Dropped replies have no valid offsets.
     pub(super) fn shift_back(&mut self, bytes: usize) {
         let reserved = self.long.iter_mut().map(|it| &mut it.at);
-        for at in reserved.chain(self.lent.iter_mut().map(|it| &mut it.at)) {
+        for at in reserved.chain(self.inserted.iter_mut().map(|it| &mut it.at)) {
             *at = at.saturating_sub(bytes);
         }
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::tracking::{Group, Invalidation, Tracker};
+use super::tracking::{Invalidation, PrefixTrackers, Tracker};
 use crate::acl::{User, Users};
 
 /// The keys with one prefix that have changed since the last broadcast.
@@ -44,7 +44,7 @@ impl ChangedKeys {
     /// Calls `send` for each client of `group` that has to be told of any key. Clients that are told the same share one invalidation.
     pub fn address(
         &self,
-        group: &Group,
+        group: &PrefixTrackers,
         users: &Users,
         mut send: impl FnMut(&Tracker, Arc<Invalidation>),
     ) {

@@ -30,4 +30,4 @@ pub use message::{Publication, confirmation};
 pub use pushes::{Change, Outgoing, PendingPushes};
 pub use registry::Registry;
 pub use subscriptions::{Subscriptions, Topic};
-pub use tracking::{Form, Group, Invalidation, Tracker, Tracking, Whereabouts};
+pub use tracking::{Form, Invalidation, PrefixTrackers, Tracker, Tracking, Whereabouts};

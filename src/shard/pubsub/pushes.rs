@@ -10,7 +10,7 @@ use super::audience::{Audience, Cores, Subscription};
 use super::message::Publication;
 use super::notifications::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, ON_SUBKEY_CHANNELS};
 use super::subscriptions::Topic;
-use super::tracking::{Group, Readers, Tracker, Tracking};
+use super::tracking::{PrefixTrackers, Readers, Tracker, Tracking};
 use slotwise_foundation::base::in_flight::{Buffered, allocated, size_class};
 
 /// An outbox with room for more messages is in flight, and is freed when they are taken.
@@ -28,7 +28,7 @@ pub enum Outgoing {
     /// A key with the prefix of a group has changed.
     Changed {
         /// The clients that are told, at the end of the turn.
-        group: Arc<Group>,
+        group: Arc<PrefixTrackers>,
         /// The key's database, which decides who may learn its name.
         db: u32,
         /// The key.
@@ -130,7 +130,7 @@ impl PendingPushes {
         if self.attention & TRACKED == 0 {
             return;
         }
-        let groups: Vec<Arc<Group>> = self.tracking.groups_of(key).cloned().collect();
+        let groups: Vec<Arc<PrefixTrackers>> = self.tracking.groups_of(key).cloned().collect();
         for group in groups {
             let key = key.into();
             self.say(Outgoing::Changed {

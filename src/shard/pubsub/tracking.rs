@@ -68,7 +68,7 @@ impl Tracker {
 
 /// Clients that track all keys with one prefix.
 #[derive(Clone, Debug)]
-pub struct Group {
+pub struct PrefixTrackers {
     prefix: Box<[u8]>,
     /// The clients that track this prefix, sorted by the names of their users, so that the keys are filtered once for each user.
     pub trackers: Vec<Arc<Tracker>>,
@@ -85,7 +85,7 @@ struct Entry {
 pub struct Tracking {
     trackers: HashMap<u64, Arc<Tracker>>,
     /// In the order of their prefixes.
-    groups: Vec<Arc<Group>>,
+    groups: Vec<Arc<PrefixTrackers>>,
     table: HashTable<Entry>,
     items: usize,
     /// The number of keys that all shards have published.
@@ -147,7 +147,7 @@ impl Tracking {
         };
         let position = trackers.partition_point(|other| other.user_name() <= tracker.user_name());
         trackers.insert(position, tracker.clone());
-        let group = Arc::new(Group {
+        let group = Arc::new(PrefixTrackers {
             prefix: prefix.into(),
             trackers,
         });
@@ -270,8 +270,8 @@ impl Tracking {
     }
 
     /// The groups whose prefix a key has, the shortest first.
-    pub fn groups_of(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Group>> {
-        let mut found: SmallVec<[&Arc<Group>; 4]> = SmallVec::new();
+    pub fn groups_of(&self, key: &[u8]) -> impl Iterator<Item = &Arc<PrefixTrackers>> {
+        let mut found: SmallVec<[&Arc<PrefixTrackers>; 4]> = SmallVec::new();
         let mut candidates = &self.groups[..];
         let mut stem = key;
         // A prefix of the stem that sorts before some other prefix, which is not above the stem, is shared by both. So each round

@@ -85,7 +85,7 @@ impl World {
         while serves && let Some(next) = link.first_scheduled() {
             link.unschedule();
             if !next.is_given_up() {
-                next.arrive(shard.index(), Outcome::Lent(shard));
+                next.arrive(shard.index(), Outcome::Insertion(shard));
                 return;
             }
         }
@@ -189,7 +189,7 @@ impl World {
                     if !transaction.is_given_up()
                         && let Some(shard) = core.shard.take()
                     {
-                        transaction.arrive(index, Outcome::Lent(shard));
+                        transaction.arrive(index, Outcome::Insertion(shard));
                     }
                 }
             }
@@ -265,7 +265,7 @@ fn a_shard_that_is_handed_to_a_transaction_given_up_meanwhile_is_not_lost() {
                 true => transaction.take_shards().pop(),
                 false => None,
             });
-            transaction.arrive(1, Outcome::Lent(handed));
+            transaction.arrive(1, Outcome::Insertion(handed));
             let back = match transaction.is_given_up() {
                 true => transaction.take_shard(1),
                 false => None,

@@ -112,7 +112,7 @@ impl Split {
 /// What a participant leaves for the home core.
 pub enum Outcome {
     /// Its shard.
-    Lent(Box<UnheldShard>),
+    Insertion(Box<UnheldShard>),
     /// Its fragment, with the replies.
     Fragment(Box<Fragment>),
 }
@@ -343,7 +343,7 @@ impl Transaction {
 
     /// A participant leaves its outcome; true when it was the last one.
     pub fn arrive(&self, shard: usize, outcome: Outcome) -> bool {
-        if let Outcome::Lent(shard) = &outcome {
+        if let Outcome::Insertion(shard) = &outcome {
             self.uncommitted
                 .fetch_max(shard.uncommitted(), Ordering::SeqCst);
         }
@@ -404,7 +404,7 @@ impl Transaction {
             "it keeps its shards while it waits for others"
         );
         match self.outcome(shard).take_if(|_| !self.is_split())? {
-            Outcome::Lent(shard) => Some(shard),
+            Outcome::Insertion(shard) => Some(shard),
             Outcome::Fragment(_) => unreachable!("the transaction is exclusive"),
         }
     }

@@ -1,4 +1,4 @@
-//! The mesh's queues, watermark, parking slot and sleep under loom: every order in which the threads can meet, up to a number of preemptions.
+//! The mesh's queues, frontier, parking slot and sleep under loom: every order in which the threads can meet, up to a number of preemptions.
 //!
 //! The files are the server's own. Cores are threads; a wake-up is a `Notify`; a core that sleeps for ever, and with it a
 //! lost wake-up, is a deadlock that loom reports. The shard is a cell whose concurrent use loom reports as well.
@@ -16,8 +16,8 @@ mod sleep;
 #[path = "../../../src/mesh/sync.rs"]
 #[allow(dead_code, unused_imports)]
 mod sync;
-#[path = "../../../src/mesh/watermark.rs"]
-mod watermark;
+#[path = "../../../src/mesh/frontier.rs"]
+mod frontier;
 
 use std::collections::VecDeque;
 
@@ -28,7 +28,7 @@ use loom::thread;
 use inbox::{Inbox, Node};
 use parking::ParkingSlot;
 use sleep::{Sleep, Waiting};
-use watermark::Watermark;
+use frontier::Frontier;
 
 /// What a shard is to the model: a number that one thread at a time may change.
 type Shard = loom::cell::UnsafeCell<usize>;
@@ -363,13 +363,13 @@ fn nodes_of_two_senders_reach_a_core_that_goes_to_sleep() {
 }
 
 #[test]
-fn a_watermark_passes_every_number_in_order_and_reports_its_watcher() {
+fn a_frontier_passes_every_number_in_order_and_reports_its_watcher() {
     explore(|| {
-        let (watermark, passed) = (Arc::new(Watermark::default()), Arc::new(Shard::new(0)));
+        let (frontier, passed) = (Arc::new(Frontier::default()), Arc::new(Shard::new(0)));
         let complete = |number: u64| {
-            let (watermark, passed) = (watermark.clone(), passed.clone());
+            let (frontier, passed) = (frontier.clone(), passed.clone());
             move || {
-                watermark.complete(number..number + 1, (), |number, ()| {
+                frontier.complete(number..number + 1, (), |number, ()| {
                     work_on(&passed);
                     // SAFETY: as in `work_on`.
                     assert_eq!(passed.with(|count| unsafe { *count }) as u64, number);
@@ -378,9 +378,9 @@ fn a_watermark_passes_every_number_in_order_and_reports_its_watcher() {
         };
         let others = [1, 3].map(|number| thread::spawn(complete(number)));
         let mut woken = complete(2)();
-        let was_included = watermark.includes_or_watch(3, 9);
+        let was_included = frontier.includes_or_watch(3, 9);
         woken.extend(others.into_iter().flat_map(|it| it.join().unwrap()));
-        assert!(watermark.includes(3));
+        assert!(frontier.includes(3));
         assert_eq!(woken, if was_included { vec![] } else { vec![9] });
     });
 }

@@ -6,7 +6,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Class, Shard};
 
 use super::set::{Expiry, Options, options};
-use super::{reply_entry, reply_or_lend};
+use super::{reply_entry, reply_or_insert};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
@@ -106,8 +106,8 @@ fn getex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         Expiry::At(unit, number) => Some(unit.deadline(number, 1, now, "getex")?),
         _ => None,
     };
-    let lent = reply_or_lend(entry, args, reply)?;
-    shard.shared_strings.extend(lent);
+    let insertion = reply_or_insert(entry, args, reply)?;
+    shard.shared_strings.extend(insertion);
     match (expire_at, expiry) {
         (Some(at), _) if at <= now => {
             shard.delete(db, &key);

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use slotwise_foundation::base::number::{format_i64, parse_i64};
 use slotwise_foundation::resp::request::{Args, Key};
-use slotwise_foundation::resp::{ErrorReply, LENT_MIN, Lent, Reply};
+use slotwise_foundation::resp::{ErrorReply, INSERTED_MIN, Insertion, Reply};
 use slotwise_foundation::structures::entry::Payload;
 use slotwise_shard::{Class, Shards};
 use slotwise_store::keyspace::{Hint, Keyspace};
@@ -144,13 +144,13 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         let payload = entry.payload();
         if let Payload::Bytes(bytes) = payload {
             total += weight * bytes.len();
-            if (bytes.len() >= LENT_MIN || Lent::is_worthwhile(bytes.len(), total))
+            if (bytes.len() >= INSERTED_MIN || Insertion::is_worthwhile(bytes.len(), total))
                 && args.caller.borrows
                 && let Some(text) = entry.text_reader()
             {
                 reply.charge(text.len());
-                let lent = reply.check().ok().map(|()| reply.bulk_lent(text));
-                return shards.any().shared_strings.extend(lent);
+                let insertion = reply.check().ok().map(|()| reply.bulk_inserted(text));
+                return shards.any().shared_strings.extend(insertion);
             }
         }
         let _ = reply_string(&payload, reply); // a string is no error

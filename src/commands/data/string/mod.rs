@@ -14,7 +14,7 @@
 //! - `set.rs`: storing a whole string: SET with all its options, and the older commands that are SET with one of them
 
 use slotwise_foundation::base::number::{format_i64, parse_i64};
-use slotwise_foundation::resp::{Args, ErrorReply, Key, LENT_MIN, Lent, Reply};
+use slotwise_foundation::resp::{Args, ErrorReply, INSERTED_MIN, Insertion, Key, Reply};
 use slotwise_foundation::structures::entry::{INLINE_MAX, NewValue, Payload};
 use slotwise_shard::Shard;
 use slotwise_store::keyspace::{KeyEntry, Value};
@@ -87,7 +87,7 @@ pub(super) fn string_argument<'a>(args: &Args<'a>, index: usize) -> NewValue<'a,
     }
 }
 
-/// Replies with the string of a key. A long one is lent, if the caller takes that.
+/// Replies with the string of a key. A long one is sent from the key's memory, if the caller allows that.
 #[inline]
 pub(super) fn reply_entry(
     shard: &mut Shard,
@@ -99,35 +99,35 @@ pub(super) fn reply_entry(
         reply.null();
         return Ok(false);
     };
-    if let Some(lent) = reply_or_lend(entry, args, reply)? {
-        shard.shared_strings.push(lent);
+    if let Some(insertion) = reply_or_insert(entry, args, reply)? {
+        shard.shared_strings.push(insertion);
     }
     Ok(true)
 }
 
 /// The same for an entry. The result belongs in `Shard::shared_strings`.
 #[inline(always)]
-fn reply_or_lend(
+fn reply_or_insert(
     entry: &KeyEntry,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
-) -> Result<Option<Lent>, ErrorReply> {
+) -> Result<Option<Insertion>, ErrorReply> {
     let payload = entry.payload();
     if let Payload::Bytes(bytes) = payload
-        && bytes.len() >= LENT_MIN
-        && let Some(lent) = lend(entry, args, reply)
+        && bytes.len() >= INSERTED_MIN
+        && let Some(insertion) = insert_shared(entry, args, reply)
     {
-        return Ok(Some(lent));
+        return Ok(Some(insertion));
     }
     reply_string(&payload, reply)?;
     Ok(None)
 }
 
-/// Replies with the string of an entry without copying it. It writes nothing if the caller takes no lent strings, or the
+/// Replies with the string of an entry without copying it. It writes nothing if the caller takes no insertions, or the
 /// string has no memory of its own. The result belongs in `Shard::shared_strings`.
-fn lend(entry: &KeyEntry, args: &Args<'_>, reply: &mut Reply<'_>) -> Option<Lent> {
+fn insert_shared(entry: &KeyEntry, args: &Args<'_>, reply: &mut Reply<'_>) -> Option<Insertion> {
     let text = args.caller.borrows.then(|| entry.text_reader())??;
-    Some(reply.bulk_lent(text))
+    Some(reply.bulk_inserted(text))
 }
 
 /// Replies with a string entry's value.

@@ -5,14 +5,14 @@ use std::ops::Range;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::number::parse_u64;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{ErrorReply, LENT_MIN, Reply};
+use slotwise_foundation::resp::{ErrorReply, INSERTED_MIN, Reply};
 use slotwise_foundation::structures::entry::NewValue;
 use slotwise_shard::job::{self, Handled, long};
 use slotwise_shard::{Class, Shard};
 use slotwise_store::keyspace::KeyEntry;
 
 use super::long_edit::{Edited, edit_long};
-use super::{lend, string_argument, with_bytes};
+use super::{insert_shared, string_argument, with_bytes};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
@@ -240,10 +240,10 @@ fn getrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handle
     let part = cut(whole.end, start, end);
     // A part is copied. Lending it would make the next change of the key copy the whole string, however long that is.
     if part == whole
-        && part.len() >= LENT_MIN
-        && let Some(lent) = lend(entry, args, reply)
+        && part.len() >= INSERTED_MIN
+        && let Some(insertion) = insert_shared(entry, args, reply)
     {
-        shard.shared_strings.push(lent);
+        shard.shared_strings.push(insertion);
         return Ok(None);
     }
     job::read(

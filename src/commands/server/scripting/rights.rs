@@ -1,6 +1,6 @@
 //! Whether a script may start, and which commands it may call, by its declared flags and the state of the server.
 
-use slotwise_dispatch::admit::{self, Gates};
+use slotwise_dispatch::admit::{self, Restrictions};
 use slotwise_dispatch::spec::Flags;
 use slotwise_dispatch::table::{CommandTable, Registered};
 use slotwise_foundation::resp::ErrorReply;
@@ -37,7 +37,7 @@ impl Rights {
     pub fn of(
         flags: Declared,
         read_only: bool,
-        gates: Gates,
+        restrictions: Restrictions,
         is_primary: bool,
         is_full: impl FnOnce() -> bool,
     ) -> Result<Self, ErrorReply> {
@@ -52,16 +52,16 @@ impl Rights {
         if short_of_memory && has_flags {
             return Err(ErrorReply::OUT_OF_MEMORY);
         }
-        if gates.read_only && writes && !is_primary {
+        if restrictions.read_only && writes && !is_primary {
             return Err(ErrorReply::READONLY);
         }
-        if gates.stale && !is_primary && !declares(Declared::ALLOW_STALE) {
+        if restrictions.stale && !is_primary && !declares(Declared::ALLOW_STALE) {
             return Err(ErrorReply::MASTERDOWN);
         }
-        if let Some(trouble) = gates.trouble.filter(|_| writes && !is_primary) {
+        if let Some(trouble) = restrictions.trouble.filter(|_| writes && !is_primary) {
             return Err(admit::misconfigured(trouble));
         }
-        if gates.lacks_replicas && writes {
+        if restrictions.lacks_replicas && writes {
             return Err(ErrorReply::NO_REPLICAS);
         }
         Ok(Rights {
@@ -79,24 +79,29 @@ impl Rights {
 
     /// The reason why the script may not call a command with these flags, if so. A text that starts with `-` has its error code.
     #[inline]
-    pub fn refusal(&self, flags: Flags, gates: Gates, has_written: bool) -> Option<Vec<u8>> {
+    pub fn refusal(
+        &self,
+        flags: Flags,
+        restrictions: Restrictions,
+        has_written: bool,
+    ) -> Option<Vec<u8>> {
         if self.read_only && flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) {
             return Some(b"Write commands are not allowed from read-only scripts.".to_vec());
         }
         let obeys = self.is_primary;
-        if gates.stale && !flags.has(Flags::STALE) && !obeys {
+        if restrictions.stale && !flags.has(Flags::STALE) && !obeys {
             return Some(b"Can not execute the command on a stale replica".to_vec());
         }
-        if gates.read_only && flags.has(Flags::WRITE) && !obeys {
+        if restrictions.read_only && flags.has(Flags::WRITE) && !obeys {
             return Some([b"-", ErrorReply::READONLY.as_bytes()].concat());
         }
-        if let Some(trouble) = gates.trouble
+        if let Some(trouble) = restrictions.trouble
             && flags.has(Flags::WRITE)
             && !obeys
         {
             return Some([b"-", admit::misconfigured(trouble).as_bytes()].concat());
         }
-        if gates.lacks_replicas && flags.has(Flags::WRITE) {
+        if restrictions.lacks_replicas && flags.has(Flags::WRITE) {
             return Some([b"-", ErrorReply::NO_REPLICAS.as_bytes()].concat());
         }
         if self.short_of_memory && !has_written && flags.has(Flags::DENYOOM) {
@@ -155,13 +160,17 @@ pub fn cluster_refusal(error: &ErrorReply, command: &Registered) -> String {
 mod tests {
     use super::*;
 
-    fn start(flags: Declared, gates: Gates, is_full: bool) -> Result<Rights, ErrorReply> {
-        Rights::of(flags, false, gates, false, || is_full)
+    fn start(
+        flags: Declared,
+        restrictions: Restrictions,
+        is_full: bool,
+    ) -> Result<Rights, ErrorReply> {
+        Rights::of(flags, false, restrictions, false, || is_full)
     }
 
     #[test]
     fn a_script_with_flags_is_refused_at_its_start_and_one_without_at_its_first_write() {
-        let (open, grows) = (Gates::default(), Flags::WRITE.and(Flags::DENYOOM));
+        let (open, grows) = (Restrictions::default(), Flags::WRITE.and(Flags::DENYOOM));
         let error = start(Declared::ALLOW_STALE, open, true).err();
         assert_eq!(error, Some(ErrorReply::OUT_OF_MEMORY));
         let rights = start(Declared::COMPATIBLE, open, true).unwrap();
@@ -175,9 +184,9 @@ mod tests {
 
     #[test]
     fn a_replica_runs_scripts_that_do_not_write() {
-        let replica = Gates {
+        let replica = Restrictions {
             read_only: true,
-            ..Gates::default()
+            ..Restrictions::default()
         };
         assert_eq!(
             start(Declared::ALLOW_OOM, replica, false).err(),

@@ -10,7 +10,7 @@ use slotwise_dispatch::spec::Run;
 use slotwise_dispatch::table::commands;
 use slotwise_foundation::base::bytes::append;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{ErrorReply, Lent, Reply};
+use slotwise_foundation::resp::{ErrorReply, Insertion, Reply};
 use slotwise_foundation::structures::table::prefetch;
 use slotwise_shard::mesh::Fragment;
 
@@ -26,9 +26,9 @@ impl Batch {
     pub fn assemble(
         &self,
         out: &mut Vec<u8>,
-        strings: &mut [VecDeque<Lent>],
+        strings: &mut [VecDeque<Insertion>],
         mut count: impl FnMut(u16, &Args<'_>, u64, usize) -> Result<(), ErrorReply>,
-    ) -> Option<Vec<Lent>> {
+    ) -> Option<Vec<Insertion>> {
         let (group, mut inserted) = (self.group.as_deref().expect(HAS_GROUP), Vec::new());
         let (mut bytes, mut share_ticks) = (self.inline.len(), 0);
         // The fragment of each part, with the index of its next reply.
@@ -80,7 +80,7 @@ impl Batch {
                 }
                 Source::ExecEnd => {
                     if let Some(error) = &group.exec_refusal {
-                        inserted.retain(|text: &Lent| text.at < exec_start);
+                        inserted.retain(|text: &Insertion| text.at < exec_start);
                         out.truncate(exec_start);
                         Reply::new(out, false).error(error);
                     }
@@ -147,10 +147,10 @@ impl Batch {
 /// Earlier ones are left from failed requests.
 #[inline]
 fn move_inserted(
-    from: &mut VecDeque<Lent>,
+    from: &mut VecDeque<Insertion>,
     range: &Range<usize>,
     to: usize,
-    into: &mut Vec<Lent>,
+    into: &mut Vec<Insertion>,
 ) -> bool {
     let (count, before) = (
         from.iter().take_while(|it| it.at < range.end).count(),
@@ -158,7 +158,7 @@ fn move_inserted(
     );
     if count > 0 {
         let own = from.drain(..count).filter(|it| it.at >= range.start);
-        into.extend(own.map(|it| Lent {
+        into.extend(own.map(|it| Insertion {
             at: it.at - range.start + to,
             text: it.text,
         }));

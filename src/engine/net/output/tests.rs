@@ -13,8 +13,8 @@ use super::*;
 fn insert_text(output: &mut Output, text: &Text) -> Vec<u8> {
     output.buffer().extend_from_slice(b"$head\r\n\r\n");
     let at = output.buffer().len() - 2;
-    let text_of_key = LentText::Value(text.reader());
-    output.insert(&mut vec![Lent {
+    let text_of_key = InsertedText::Value(text.reader());
+    output.insert(&mut vec![Insertion {
         at,
         text: text_of_key,
     }]);
@@ -56,7 +56,7 @@ fn send_gathered(output: &mut Output, most: usize) -> Vec<u8> {
 fn short_replies_of_workers_need_no_sends_of_their_own() {
     let mut output = Output::default();
     output.buffer().extend_from_slice(b"+OK\r\n\n\n");
-    let reply = |at, text: &[u8]| Lent::owned(at, text.to_vec());
+    let reply = |at, text: &[u8]| Insertion::owned(at, text.to_vec());
     output.insert(&mut vec![reply(5, b":1\r"), reply(6, b":22\r")]);
     assert_eq!(output.take(false), b"+OK\r\n:1\r\n:22\r\n");
 }

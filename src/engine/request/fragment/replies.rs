@@ -6,7 +6,7 @@ use slotwise_dispatch::spec::{Flags, Merge, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::in_flight::{allocated, size_class};
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{ErrorReply, Lent};
+use slotwise_foundation::resp::{ErrorReply, Insertion};
 use slotwise_foundation::structures::entry::Payload;
 use slotwise_shard::ShardGuard;
 use slotwise_shard::mesh::fragment::FragmentRequest;
@@ -36,7 +36,7 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    fn count(&mut self, inserted: &Lent) {
+    fn count(&mut self, inserted: &Insertion) {
         self.inserted += inserted.text.len();
         self.owned += inserted.owned_bytes();
     }
@@ -51,7 +51,7 @@ impl Execution<'_> {
             ..Replies::default()
         };
         if let Some(extras) = &self.section.extras {
-            extras.lent.iter().for_each(|it| self.replies.count(it));
+            extras.inserted.iter().for_each(|it| self.replies.count(it));
         }
     }
 
@@ -67,7 +67,7 @@ impl Execution<'_> {
         // A handler leaves all its strings on one shard. Within an EXEC, that can be any of those that are held.
         let has_strings = |shard: &ShardGuard| !shard.shared_strings.is_empty();
         let source = self.held.iter().position(has_strings);
-        if source.is_some() || self.reply_bytes() >= Lent::DETACHED_MIN {
+        if source.is_some() || self.reply_bytes() >= Insertion::DETACHED_MIN {
             self.separate_large_reply(request, start, source);
         }
     }
@@ -82,13 +82,13 @@ impl Execution<'_> {
         let before = start - self.replies.from + self.replies.inserted;
         let may_detach =
             source.is_none() && !request.is_share() && self.fragment.caller_of(request).borrows;
-        let detached = may_detach.then(|| Lent::detach(&mut self.out, start, before));
+        let detached = may_detach.then(|| Insertion::detach(&mut self.out, start, before));
         let strings = std::mem::take(&mut self.held[source.unwrap_or(0)].shared_strings);
         for mut inserted in strings.into_iter().chain(detached.flatten()) {
             inserted.adopt();
             self.replies.count(&inserted);
             self.growth.add(inserted.owned_bytes());
-            self.section.extras().lent.push(inserted);
+            self.section.extras().inserted.push(inserted);
         }
     }
 
@@ -110,7 +110,7 @@ impl Execution<'_> {
         command: &Registered,
         args: &Args<'_>,
     ) -> Option<ErrorReply> {
-        if self.reply_bytes() >= Lent::DETACHED_MIN
+        if self.reply_bytes() >= Insertion::DETACHED_MIN
             && !args.caller.primary
             && self.is_batch_too_large(core, command)
         {
@@ -124,7 +124,8 @@ impl Execution<'_> {
             }
         ) && command.spec.flags.has(Flags::READONLY);
         let may_be_large = || {
-            args.len() * core.cx.shards * Lent::SHORTEST > COPIED_BYTES_MAX || !args.caller.borrows
+            args.len() * core.cx.shards * Insertion::SHORTEST > COPIED_BYTES_MAX
+                || !args.caller.borrows
         };
         (copies_values && may_be_large() && self.is_share_too_large(args))
             .then_some(ErrorReply::OVER_BUDGET)
@@ -188,7 +189,7 @@ impl Execution<'_> {
     pub(super) fn truncate_replies(&mut self, start: usize) {
         self.out.truncate(start);
         if let Some(extras) = &mut self.section.extras {
-            extras.lent.retain(|it| it.at < start);
+            extras.inserted.retain(|it| it.at < start);
         }
         let owned = self.replies.owned;
         self.count_replies(self.replies.from);

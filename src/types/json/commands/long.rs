@@ -3,7 +3,7 @@
 use super::access::{Outcome, finish};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{Lent, Reply};
+use slotwise_foundation::resp::{Insertion, Reply};
 use slotwise_json::UpdateLimits;
 use slotwise_json::{Budget, Document, Editor, Json};
 use slotwise_shard::Shard;
@@ -76,7 +76,7 @@ pub(super) fn update<T: Send + 'static>(
                 let text = std::mem::replace(&mut out, vec![last]);
                 shard
                     .shared_strings
-                    .push(Lent::owned(reply.written(), text));
+                    .push(Insertion::owned(reply.written(), text));
             }
             reply.buffer().append(&mut out);
             then(shard, args, reply, Some((result, is_changed)))

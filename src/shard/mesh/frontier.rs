@@ -1,7 +1,7 @@
-//! A watermark: the highest number up to which all numbered work is complete, when threads complete it in any order.
+//! A frontier: the highest number up to which all numbered work is complete, when threads complete it in any order.
 //!
 //! No thread waits for a predecessor. One that is early leaves its work in a slot, and the thread that closes the gap advances the
-//! watermark over it. A slot is locked only by the threads of two consecutive numbers and by their watchers, so no lock is shared
+//! frontier over it. A slot is locked only by the threads of two consecutive numbers and by their watchers, so no lock is shared
 //! by all threads.
 
 use std::ops::Range;
@@ -13,7 +13,7 @@ const SLOTS: usize = if cfg!(loom) { 2 } else { 256 };
 
 /// See the module documentation. Numbers start at 1. `W` is the work that is left to do in their order.
 #[derive(Debug)]
-pub struct Watermark<W> {
+pub struct Frontier<W> {
     /// The first number that is not complete.
     next: Padded<AtomicU64>,
     slots: [Padded<Mutex<Slot<W>>>; SLOTS],
@@ -26,20 +26,20 @@ struct Slot<W> {
     watchers: Vec<(u64, usize)>,
 }
 
-impl<W> Default for Watermark<W> {
+impl<W> Default for Frontier<W> {
     fn default() -> Self {
         let slot = |_| {
             let (early, watchers) = Default::default();
             Padded(Mutex::new(Slot { early, watchers }))
         };
-        Watermark {
+        Frontier {
             next: Padded(AtomicU64::new(1)),
             slots: std::array::from_fn(slot),
         }
     }
 }
 
-impl<W> Watermark<W> {
+impl<W> Frontier<W> {
     /// Whether all numbers up to this one are complete. True for zero.
     #[inline]
     pub fn includes(&self, number: u64) -> bool {
@@ -58,7 +58,7 @@ impl<W> Watermark<W> {
 
     /// Completes a range of numbers, and returns the watchers to wake. Only the last number of a range may be watched.
     ///
-    /// `in_order` gets the first number and the work of each range just before the watermark passes it. That may be none, or
+    /// `in_order` gets the first number and the work of each range just before the frontier passes it. That may be none, or
     /// include ranges of other threads. Its calls on all threads are in ascending order and never overlap.
     pub fn complete(
         &self,
@@ -70,7 +70,7 @@ impl<W> Watermark<W> {
         let mut watchers = Vec::new();
         if !self.includes(numbers.start - 1) {
             let mut slot = lock(self.slot(numbers.start));
-            // The predecessor advances the watermark before it locks this slot.
+            // The predecessor advances the frontier before it locks this slot.
             if !self.includes(numbers.start - 1) {
                 slot.early.push((numbers, work));
                 return watchers;
@@ -101,16 +101,16 @@ mod tests {
 
     #[test]
     fn the_thread_that_closes_a_gap_passes_all_early_ranges_in_order() {
-        let (watermark, mut passed) = (Watermark::default(), Vec::new());
+        let (frontier, mut passed) = (Frontier::default(), Vec::new());
         let ranges = 10 * SLOTS as u64;
-        assert!(!watermark.includes_or_watch(4, 7));
+        assert!(!frontier.includes_or_watch(4, 7));
         for range in (0..ranges).rev() {
-            assert!(passed.is_empty() && !watermark.includes(1));
+            assert!(passed.is_empty() && !frontier.includes(1));
             let numbers = 2 * range + 1..2 * range + 3;
-            let watchers = watermark.complete(numbers, range, |_, range| passed.push(range));
+            let watchers = frontier.complete(numbers, range, |_, range| passed.push(range));
             assert_eq!(watchers, if range == 0 { vec![7] } else { vec![] });
         }
         assert!(passed.into_iter().eq(0..ranges));
-        assert!(watermark.includes(2 * ranges) && !watermark.includes(2 * ranges + 1));
+        assert!(frontier.includes(2 * ranges) && !frontier.includes(2 * ranges + 1));
     }
 }
