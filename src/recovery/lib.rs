@@ -77,7 +77,7 @@ use slotwise_store::persistence::position::Position;
 
 use own::Files;
 
-pub use choice::Choice;
+pub use choice::{Choice, choose};
 use functions::FunctionChange;
 pub use skipped::Skipped;
 

@@ -35,7 +35,6 @@ use slotwise_shard::ServerState;
 use slotwise_shard::Shard;
 use slotwise_shard::acl::{RoleLineError, UserLineError, Users};
 use slotwise_shard::mesh::Links;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::pubsub::Tracking;
 use slotwise_shard::transaction::SharedLinks;
 use slotwise_store::persistence::aof::journal::Committer;
@@ -492,7 +491,9 @@ fn run(
     let (tiers, measured) = (&server.persistence.tiers, Arc::downgrade(&server));
     _ = tiers.used_memory.set(Box::new(move || {
         measured.upgrade().map_or(0, |it| {
-            it.settled_memory().saturating_sub(it.uncounted_memory())
+            it.observatory
+                .settled_memory()
+                .saturating_sub(it.uncounted_memory())
         })
     }));
     if let Some(disk) = Disk::configured(&config, shards)? {

@@ -16,7 +16,6 @@ use slotwise_recovery::{
 };
 use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::transaction::SharedLinks;
 use slotwise_store::persistence::Status;
 use slotwise_store::persistence::aof::dropped::set_aside_unlisted;
@@ -59,7 +58,7 @@ pub(super) fn choose(config: &Config) -> Result<Chosen, String> {
         settle_name(&directory).map_err(|error| cannot_open(&directory, &error))?;
     }
     Ok(Chosen {
-        choice: recovery::choose(config)?,
+        choice: slotwise_recovery::choose(config)?,
         held,
     })
 }

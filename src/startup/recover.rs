@@ -13,7 +13,6 @@ use slotwise_foundation::config::Config;
 use slotwise_recovery::{self as recovery, Choice, Recovered};
 use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::transaction::SharedLinks;
 use slotwise_shard::usage;
 use slotwise_store::keyspace::Keyspace;

@@ -18,7 +18,6 @@ use slotwise_foundation::config::{
 use slotwise_sentinel::{Sentinel, declare_the_same, host_names, is_sentinel_line, text};
 use slotwise_shard::About;
 use slotwise_shard::ServerState;
-use slotwise_shard::observe::Observatory;
 
 use super::boot::{
     System, crash_reports, enter_directory, initial_users, pid_file, random_id, report_faults,

@@ -18,7 +18,6 @@ use slotwise_script::{CoreScripts, Scripts};
 use slotwise_shard::ServerState;
 use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::replication::{Backlog, Replid};
 use slotwise_shard::transaction::SharedLinks;
 use slotwise_store::persistence::Status;

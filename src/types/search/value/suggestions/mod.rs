@@ -1,5 +1,6 @@
 //! Suggestion dictionaries (`FT.SUG*`): scored strings that are completed by prefix.
 //!
+//! - `codec.rs`: the RDB encoding
 //! - `tree.rs`: the ordered, copy-on-write tree
 //! - `dictionary.rs`: the value, with snapshots, undo, lazy free and defragmentation
 //! - `completion.rs`: the best matches of a prefix
