@@ -29,7 +29,7 @@ COPY --from=binaries /THIRD-PARTY-NOTICES /usr/share/doc/slotwise/
 COPY LICENSE /usr/share/doc/slotwise/
 COPY deploy/docker/docker-entrypoint.sh deploy/docker/scheduled-backup.sh /usr/local/bin/
 COPY config/slotwise.conf /etc/slotwise/
-# The file container-image turns protected mode off by default (src/server/image.rs).
+# The file container-image turns protected mode off by default (src/startup/image.rs).
 # Group 0 may write to /data, for platforms that run containers under an arbitrary user in that group.
 # sh is bash: like Alpine's shell and unlike dash, it has pipefail, and "sh -c" replaces itself with its last command.
 RUN set -e; cd /usr/local/bin; \

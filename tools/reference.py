@@ -26,7 +26,7 @@ HEADINGS = {
     "bf": "Bloom filter", "cf": "Cuckoo filter", "cms": "Count-min sketch", "ft": "Search", "_ft": "Search", "json": "JSON",
     "tdigest": "T-digest", "topk": "Top-K", "ts": "Time series",
 }
-# The tables of src/observe/metric_names.rs, with the prefix and the labels of their metrics.
+# The tables of src/shard/observe/metric_names.rs, with the prefix and the labels of their metrics.
 FIELD_TABLES = {
     "FIELDS": ("redis_", ""), "NEWER_FIELDS": ("redis_", ""), "OWN_FIELDS": ("slotwise_", ""),
     "OF_PRIMARY": ("redis_", "master_host, master_port"), "OF_SHARD": ("slotwise_shard_", "shard"),
@@ -165,7 +165,7 @@ def computed_metrics() -> Metrics:
 def metrics() -> list[str]:
     found = computed_metrics()
     # Many fields of INFO exist only in some states, so these come from the source.
-    source = (support.ROOT / "src/observe/metric_names.rs").read_text()
+    source = (support.ROOT / "src/shard/observe/metric_names.rs").read_text()
     for name, body in re.findall(r"const (\w+): &\[Field\] = &\[(.*?)\];", source, re.S):
         prefix, labels = FIELD_TABLES[name]
         for field, metric, kind in re.findall(r'"([^"]+)",\s*"(\w+)",\s*(Gauge|Counter)', body):

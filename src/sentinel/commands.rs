@@ -104,7 +104,7 @@ impl Sentinel {
     /// # Errors
     /// The error for the client.
     pub fn command(&mut self, args: &Args<'_>, reply: &mut Reply<'_>, now: i64) -> Outcome {
-        // The numbers of arguments have been checked as `command/sentinel.rs` declares them.
+        // The numbers of arguments have been checked as `commands/server/sentinel.rs` declares them.
         match text(args.get(1)).to_ascii_lowercase().as_str() {
             "help" => reply.help("SENTINEL", HELP),
             "myid" => reply.bulk(self.own.id.as_bytes()),

@@ -1,4 +1,4 @@
-//! Whole values: propagating one where its command cannot be (`command/derived.rs`), and storing those of a file.
+//! Whole values: propagating one where its command cannot be (`dispatch/handlers/derived.rs`), and storing those of a file.
 
 use std::collections::BTreeMap;
 

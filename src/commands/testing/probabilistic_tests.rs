@@ -1,4 +1,4 @@
-//! Properties of all probabilistic types under seeded random commands. `tests/client/commands/test_probabilistic.py` has their replies.
+//! Properties of all probabilistic types under seeded random commands. `tests/blackbox/commands/test_probabilistic.py` has their replies.
 
 use crate::digest_of;
 use slotwise_dispatch::harness::Harness;

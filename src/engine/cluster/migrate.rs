@@ -1,7 +1,7 @@
 //! MIGRATE as a core performs it. Values are copied while the core holds the shards, sent while other requests run, and deleted
 //! in another step, unless they have changed since they were copied.
 //!
-//! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers; `migrate_wait.rs`
+//! `commands/data/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers; `migrate_wait.rs`
 //! explains the waits of lossless mode.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! Takes the jobs of a query (`command/query.rs`) to their shards and back.
+//! Takes the jobs of a query (`dispatch/query.rs`) to their shards and back.
 //!
 //! Each round is a batch with one job in each fragment, so it is ordered, gated and refused like any other. The first slices of a
 //! phase are a split transaction. Unfinished jobs are then forwarded to the cores of their shards, and take turns as background work.

@@ -2,7 +2,7 @@
 //!
 //! Everything that a load must not overlap with waits for this state, at one of three gates:
 //!
-//! - requests at their admission (`command/admit.rs`), which answers LOADING;
+//! - requests at their admission (`dispatch/admit.rs`), which answers LOADING;
 //! - background tasks that hold all shards in `Context::begin_all_shards_task`;
 //! - role changes and the link to a primary in `control/replication/role.rs`.
 

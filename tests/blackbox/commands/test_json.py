@@ -1,6 +1,6 @@
 """JSON documents as a value type: persistence, replication, scripts, generic commands and limits.
 
-The unit tests in src/command/json cover the replies of each command.
+The unit tests in src/types/json/commands cover the replies of each command.
 """
 
 import json

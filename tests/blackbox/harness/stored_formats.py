@@ -113,7 +113,7 @@ def declared_formats():
     """What only a cluster writes: the names of versioned formats, and the types from which Borsh derives the layout of files."""
     formats = {
         "names": sorted(set(re.findall(r'"(slotwise-[a-z-]+[ -]\d+)', source("src"), re.I))),
-        "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/backup/index.rs").read_text())[1],
+        "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/recovery/backup/index.rs").read_text())[1],
     }
     recovery = source("src/recovery")
     types = dict(re.findall(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?;|\{.*?\n\})", source("src/cluster") + recovery, re.S))

@@ -1,4 +1,4 @@
-"""The replies of FT.SEARCH and of the commands that define and describe indexes. The query language has unit tests in src/search."""
+"""The replies of FT.SEARCH and of the commands that define and describe indexes. The query language has unit tests in src/types/search/value."""
 
 import signal
 

@@ -5,15 +5,15 @@
 #![cfg(loom)]
 #![allow(unsafe_code)]
 
-#[path = "../../../src/mesh/inbox.rs"]
+#[path = "../../../src/shard/mesh/inbox.rs"]
 mod inbox;
-#[path = "../../../src/mesh/parking.rs"]
+#[path = "../../../src/shard/mesh/parking.rs"]
 #[allow(dead_code)]
 mod parking;
-#[path = "../../../src/mesh/sleep.rs"]
+#[path = "../../../src/shard/mesh/sleep.rs"]
 #[allow(dead_code)]
 mod sleep;
-#[path = "../../../src/mesh/sync.rs"]
+#[path = "../../../src/shard/mesh/sync.rs"]
 #[allow(dead_code, unused_imports)]
 mod sync;
 #[path = "../../../src/mesh/frontier.rs"]

@@ -1,10 +1,10 @@
 //! The order of the replication stream under loom. `sequencer.rs` is the server's own file.
 #![cfg(loom)]
 
-#[path = "../../../src/mesh/sequencer.rs"]
+#[path = "../../../src/shard/mesh/sequencer.rs"]
 #[allow(dead_code)]
 mod sequencer;
-#[path = "../../../src/mesh/sync.rs"]
+#[path = "../../../src/shard/mesh/sync.rs"]
 #[allow(dead_code, unused_imports)]
 mod sync;
 

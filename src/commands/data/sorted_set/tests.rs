@@ -1,5 +1,5 @@
 //! Sorted set commands on one shard and on several. What Redis answers to random requests is compared elsewhere
-//! (`tests/client/commands/test_differential.py`); here stand the cases that are easy to lose.
+//! (`tests/blackbox/commands/test_differential.py`); here stand the cases that are easy to lose.
 
 use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::resp::request::Key;

@@ -13,7 +13,7 @@ const CLASSES: [&str; 12] = [
 
 /// Why a regular expression is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // `resp/error/array.rs` has the message of each
+#[allow(missing_docs)] // `types/array/value/error_texts.rs` has the message of each
 pub enum RegexError {
     Empty,
     Backreference,

@@ -2,7 +2,7 @@
 //!
 //! | Version | Fields | Written by |
 //! |---|---|---|
-//! | 0 | a tree of nodes (`json/tree.rs`) | RedisJSON 1 |
+//! | 0 | a tree of nodes (`types/json/value/codec/tree.rs`) | RedisJSON 1 |
 //! | 2 | the text, a flag, and, if that is set, two strings that are skipped | early releases of RedisJSON 2 |
 //! | 3 | the text | Redis up to 8.6, valkey-json, and this server, because all of these and Redis 8.8 read it |
 //! | 4 | CBOR (`cbor.rs`) | Redis 8.8 |

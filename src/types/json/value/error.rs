@@ -1,4 +1,4 @@
-//! Why a JSON operation is refused. `resp/error/json.rs` has the texts.
+//! Why a JSON operation is refused. `types/json/value/error_texts.rs` has the texts.
 
 use super::path::Expected;
 

@@ -1,7 +1,7 @@
 //! The versions of the catalog's entries, by which the nodes of a cluster agree on them: the highest version of an entry wins.
 //!
 //! A deleted entry leaves a tombstone, so that a node that was down does not bring it back. Snapshots and the AOF store these types,
-//! so changing them needs a new format number in `codec/search/mod.rs` and `command/search/sharing.rs`.
+//! so changing them needs a new format number in `types/search/value/codec/mod.rs` and `types/search/commands/sharing.rs`.
 
 use std::collections::BTreeMap;
 

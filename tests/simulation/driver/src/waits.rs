@@ -13,7 +13,7 @@ use crate::operator::insist;
 use crate::workload::{Client, KINDS, TAGS};
 use crate::world::{Result, World};
 
-const STATE_SOURCE: &str = include_str!("../../../../src/net/state.rs");
+const STATE_SOURCE: &str = include_str!("../../../../src/engine/net/state.rs");
 
 /// Each event, with the parts of the log line that begins it on its node, and a part of each line that ends it.
 const EVENTS: [(&str, &[&str], &[&str]); 3] = [

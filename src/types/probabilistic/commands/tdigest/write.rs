@@ -1,6 +1,6 @@
 //! TDIGEST.CREATE, TDIGEST.ADD, TDIGEST.RESET and TDIGEST.MERGE.
 //!
-//! If a digest was read since its last write, TDIGEST.ADD first compresses it (`structures/sketch/t_digest.rs`). Redis has no write
+//! If a digest was read since its last write, TDIGEST.ADD first compresses it (`types/probabilistic/value/t_digest.rs`). Redis has no write
 //! command for that step, so it is propagated as `TDIGEST.MERGE key 1 key OVERRIDE INPLACE`. Redis ignores the last option and
 //! gets the same centroids, but resets the counters of TDIGEST.INFO and drops the expiry, which is therefore sent again.
 

@@ -1,7 +1,7 @@
 //! Orders changes of the catalog, and copies them to all primaries.
 //!
 //! The owner of the lowest slot is the *leader*. It runs one change at a time, and reconciles the primaries before and after it.
-//! Versions (`search/stamps.rs`) make the nodes converge under any leader. A periodic reconciliation repairs missed changes.
+//! Versions (`types/search/value/stamps.rs`) make the nodes converge under any leader. A periodic reconciliation repairs missed changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! A vector set's elements as they are saved and loaded, links included. `codec/vector_set.rs` encodes them.
+//! A vector set's elements as they are saved and loaded, links included. `types/vector/value/codec.rs` encodes them.
 
 use hashbrown::HashMap;
 use roaring::RoaringBitmap;
