@@ -168,6 +168,11 @@ impl Executor {
         self.queued = 0;
     }
 
+    /// Takes the next command of a log that is replayed alone.
+    pub fn take(&mut self, args: &Args<'_>) -> Result<(), Fault> {
+        self.take_among(args, None)
+    }
+
     /// Takes the next command of the log. With `peers`, it may wait for them.
     pub(super) fn take_among(
         &mut self,

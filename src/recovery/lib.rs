@@ -35,7 +35,7 @@ pub mod checkpoints;
 pub mod choice;
 mod damage;
 mod examiner;
-mod executor;
+pub mod executor;
 pub mod export;
 mod feed;
 mod foreign;

@@ -66,7 +66,7 @@ pub use analysis::CallSite;
 pub use core_scripts::{CoreScripts, Known};
 pub use flags::{Flags, Shebang};
 pub use host::{Host, Pulse};
-pub use interpreter::{Call, Kind};
+pub use interpreter::{Call, Interpreter, Kind};
 use libraries::Function;
 pub use libraries::{Libraries, Library, Metadata};
 pub use reach::{Length, STORED_BYTES_MIN};

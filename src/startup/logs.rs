@@ -11,9 +11,7 @@ use slotwise_foundation::base::sys::{error_text, is_disk_full};
 use slotwise_foundation::config::Config;
 use slotwise_recovery::check::repair_marker;
 use slotwise_recovery::choice::Places;
-use slotwise_recovery::{
-    self as recovery, Choice, Recovered, Skipped, checkpoints, export, markers,
-};
+use slotwise_recovery::{Choice, Recovered, Skipped, checkpoints, export, markers};
 use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::transaction::SharedLinks;

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::config::Config;
-use slotwise_recovery::{self as recovery, Choice, Recovered};
+use slotwise_recovery::{Choice, Recovered};
 use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::transaction::SharedLinks;
@@ -29,10 +29,10 @@ pub(super) fn bring_back(
     server: &ServerState,
 ) -> Result<Option<Recovered>, String> {
     let status = &server.persistence;
-    let Some(recovered) = recovery::recover(choice, config, shards, status)? else {
+    let Some(recovered) = slotwise_recovery::recover(choice, config, shards, status)? else {
         return Ok(None);
     };
-    recovery::functions::apply(&recovered.functions, &server.scripts)?;
+    slotwise_recovery::functions::apply(&recovered.functions, &server.scripts)?;
     Ok(Some(recovered))
 }
 

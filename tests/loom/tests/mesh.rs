@@ -16,7 +16,7 @@ mod sleep;
 #[path = "../../../src/shard/mesh/sync.rs"]
 #[allow(dead_code, unused_imports)]
 mod sync;
-#[path = "../../../src/mesh/frontier.rs"]
+#[path = "../../../src/shard/mesh/frontier.rs"]
 mod frontier;
 
 use std::collections::VecDeque;

@@ -62,7 +62,7 @@ pub use budget::Budget;
 pub use document::Document;
 pub use error::JsonError;
 pub use format::{Formatter, Style};
-use load::Loader;
+pub use load::Loader;
 pub use number::{Arithmetic, Number, Precision};
 use parse::DEPTH_MAX;
 pub use parse::{BYTES_MAX, Parsed};
