@@ -6,7 +6,7 @@
 //!
 //! - `bin/`: the two programs, `slotwise` and `slotwise-dump`
 //! - `startup/`: everything from the command line to a serving process. Start reading at `startup/boot.rs`
-//! - `cli/`: the built-in client, `slotwise-cli`, for single commands and `--stat`
+//! - `cli/`: the built-in client for single commands and `--stat`, which runs when `slotwise` is called as `slotwise-cli`
 
 mod cli;
 pub mod startup;

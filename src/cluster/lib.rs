@@ -3,15 +3,15 @@
 //! Everything here is pure. Bytes, the time and random numbers come in. Packets to send, links to open, a configuration to save and roles
 //! to change go out as values, which `control/cluster/` carries out. So a cluster of hundreds of nodes runs in one test (`simulation/`).
 //!
-//! This crate uses the foundation, and the store for the replication position that its files record. Start reading at `state/mod.rs`, which
-//! has the entry points. docs/internals/design/cluster.md describes the design.
+//! This crate uses the foundation, and the store for replication positions and for the values that a slot migration carries. Start reading
+//! at `state/mod.rs`, which has the entry points. docs/internals/design/cluster.md describes the design.
 //!
 //! - `action.rs`: what the cluster wants done: values that the driver carries out
 //! - `address.rs`: where a node is: its address as text with room for any IPv6 address, and its ports
 //! - `flags.rs`: what a node is, as 16 bits of the wire and as the words of CLUSTER NODES (specification, 2.1)
 //! - `members.rs`: the nodes as distributed queries see them
 //! - `node_id.rs`: the name of a node on the bus and in nodes.conf
-//! - `nodes_conf.rs`: nodes.conf
+//! - `nodes_conf.rs`: reads and writes the text of nodes.conf
 //! - `notices.rs`: the maintenance notifications that tell clients which node has replaced a failed primary
 //! - `route.rs`: where a request goes: served here, or sent elsewhere with an error (specification, 7.3)
 //! - `settings.rs`: what an operator decides about the cluster
@@ -23,7 +23,7 @@
 //! - `packet/`: the packets of the cluster bus, version 1
 //! - `rebalance/`: the planner and the messages of automatic rebalancing
 //! - `render/`: what CLUSTER's subcommands show, from what the node knows (specification, 8.2 to 8.7)
-//! - `standalone/`: the values of a standalone group
+//! - `standalone/`: the values of a standalone group, which is a primary and its replicas that fail over by themselves without cluster mode
 //! - `state/`: one node's part in the cluster, as a state machine
 
 mod action;

@@ -28,9 +28,9 @@
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
 //! - `backup/`: the BACKUP command
 //! - `cluster/`: the cluster bus
-//! - `discovery/`: the Sentinel port of a group's member
+//! - `discovery/`: the Sentinel port of a standalone group's member
 //! - `replication/`: replication as the control core performs it
-//! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides
+//! - `sentinel/`: a Sentinel at work: one thread, which does what the Sentinel crate decides
 //! - `web/`: the HTTP server for metrics, probes and the dashboard
 
 mod accept;

@@ -18,7 +18,7 @@
 //! - `idle.rs`: slower ticks and less memory while there is no traffic
 //! - `messages.rs`: handles messages from other cores; `questions.rs` sends those that a command has to wait for
 //! - `background.rs`: incremental work between requests; `sleep.rs`: parking and waking; `clock.rs`: the core's time
-//! - `claims.rs`: turns for background work on values that workers use
+//! - `claims.rs`: lets snapshots, eviction and expiry reach a value that worker threads use without a break
 //! - `search.rs`: backpressure and periodic work for search indexes
 //! - `invariants.rs`: what debug builds assert at the end of each iteration
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only

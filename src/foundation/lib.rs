@@ -21,5 +21,8 @@ pub mod config;
 pub mod resp;
 pub mod structures;
 
+// Only builds with debug assertions use it (`base/hash.rs`).
+use xxhash_rust as _;
+
 #[cfg(test)]
 prepare_unit_tests!();

@@ -4,16 +4,17 @@
 //! The store has the formats of the files. This crate lies above the commands, because replaying a log runs them. It uses no event loop and
 //! no connection of the engine. Start reading at [`recover`] in this file.
 //!
-//! `choice.rs` chooses the files; `own.rs` and `foreign.rs` read our own sets and Redis's files; `feed.rs` reads one file into
-//! one shard, where `executor.rs` runs its commands and `script.rs` its scripts;
-//! `functions.rs` restores function libraries; `damage.rs` detects what a power loss leaves in a log; `examiner.rs` checks
-//! whether commands could be replayed; `inspect.rs` is what `slotwise-dump` reports about files, `export.rs` what it writes for
-//! Redis.
-//!
 //! The shards that are filled here are not served yet. Each file is read by a thread of its own, with the number of shards
 //! under which it was written; then whole slots are moved to the present number of shards ([`Keyspace::redistribute`]). The
 //! server gives these shards to its cores and continues writing as [`Recovered::manifest`] says.
 //!
+//! - `choice.rs`: chooses the files to load
+//! - `own.rs`, `foreign.rs`: read Slotwise's sets of files, and those of Redis
+//! - `feed.rs`: reads one file into one shard, where `executor.rs` runs its commands and `script.rs` its scripts
+//! - `functions.rs`: restores function libraries
+//! - `damage.rs`: detects what a power loss leaves in a log
+//! - `examiner.rs`: checks whether commands could be replayed
+//! - `inspect.rs`: what `slotwise-dump` reports about files; `export.rs` is what it writes for Redis
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
 //! - `judge.rs`: decides how much of each log is valid
 //! - `rebuild.rs`: rebuilds a lost manifest
@@ -26,7 +27,6 @@
 //! - `markers.rs`: remembers across restarts that an AOF may lack writes
 //! - `checkpoints.rs`: estimates the position of an AOF of version 0.4
 //! - `watermark.rs`: detects that the AOF of a lossless node has become shorter or been replaced
-//! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 //! - `backup/`: backups of running servers over the network, and restores into a data directory
 
 pub mod backup;

@@ -1,7 +1,7 @@
 //! Lua scripts and function libraries: the sandbox, what scripts may call, and how values become replies and back.
 //!
 //! This crate uses only the foundation. It knows no shard and no socket: a running script reaches the server through the trait `Host`,
-//! which the engine implements. The commands EVAL, SCRIPT and FUNCTION are in `commands/server/scripting/`.
+//! which the engine and the replay of an AOF implement. The commands EVAL, SCRIPT and FUNCTION are in `commands/server/scripting/`.
 //!
 //! Start reading at `interpreter.rs`, which is the Lua interpreter of one core. Every run and every call passes through `stack.rs`.
 //! `prelude.lua` is the sandbox as scripts see it. `store.rs` has what all cores share: the cached scripts, the function libraries and the
@@ -15,7 +15,8 @@
 //! - `bytecode.rs`: reads compiled Lua functions
 //! - `convert.rs`: what a script returns as a reply
 //! - `core_scripts.rs`: scripting as one core has it: its interpreters, and what they have compiled and loaded
-//! - `environments.rs`: getfenv and setfenv of scripts: Lua's, but for three things
+//! - `environments.rs`: getfenv and setfenv of scripts: Lua's own, changed so that they hide and protect the server's functions and the
+//!   globals
 //! - `flags.rs`: the first line of a script (`#!lua flags=no-writes`) and the flags of scripts and functions
 //! - `frame.rs`: library functions that work directly on Lua's stack
 //! - `guards.rs`: `pairs`, `next`, `getmetatable`, `table.insert` and `pcall`, with the checks of the sandbox

@@ -8,7 +8,7 @@
 //! This crate uses the store, I/O, cluster, Sentinel and script crates and what lies below them. It knows no command and runs no event
 //! loop. Start reading at `state.rs`, which defines `Shard`, and at `access.rs`, which has what handlers call most.
 //!
-//! These folders have what spans shards:
+//! These parts span shards:
 //!
 //! - `mesh/`: communication between cores: messages, queues, parked shards and wakeups
 //! - `transaction/`: the planner, and the transactions that need several shards
@@ -18,7 +18,7 @@
 //! - `observe/`: the counters of each core, INFO and the metrics
 //! - `server_state.rs`: the handle through which every thread reaches the state of the whole server
 //!
-//! The rest belongs to one shard:
+//! These parts work on the shards that a core holds:
 //!
 //! - `access.rs`: key lookup for handlers, with expiry, access clocks and hit counts
 //! - `budget.rs`: the memory budgets of the running request
@@ -48,7 +48,7 @@
 //! - `state.rs`: the `Shard` type and the side effects of a change: watches, propagation, lazy free
 //! - `transfers.rs`: the atomic slot migrations that a shard takes part in
 //! - `undo.rs`: the undo log, which rolls back a script
-//! - `upkeep.rs`: background work on values
+//! - `upkeep.rs`: background work on search indexes and vector sets
 //! - `maintenance/`: active expiry and defragmentation
 
 mod access;

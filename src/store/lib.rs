@@ -1,7 +1,7 @@
 //! The data of one shard and its files: the keyspace, the record of its changes, cold values, snapshots and append-only files (AOF).
 //!
 //! This crate uses the foundation and the values of the module types, which it joins with the core types in one `Value` enum. It runs no
-//! command, and knows no other core. `recovery/` decides which files to load at startup, and the engine decides when to write.
+//! command. `recovery/` decides which files to load at startup, and the engine decides when to write.
 //!
 //! Start reading at `keyspace/db.rs` for the data in memory, and at `persistence/aof/log.rs` for a write on its way to the disk.
 //!

@@ -1,4 +1,5 @@
-//! The types that Redis provides as modules, and arrays. Each has one folder with everything that belongs to it.
+//! The types that Redis provides as modules, and arrays. Each has one folder with its value and its commands. Only search also has parts in
+//! the shard and engine crates, which keep its indexes current.
 //!
 //! Each folder has two crates. `value/` has the data structure, its RDB encoding and its error texts. It lies below the store, whose
 //! `Value` enum lists all types (`store/keyspace/types/`). `commands/` has the declarations and handlers. It lies above the dispatch crate.

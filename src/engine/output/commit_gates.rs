@@ -139,7 +139,8 @@ impl Core {
     }
 
     /// Releases what a gate has held if `is_released` is true. Otherwise the writes will never be committed, for example because this
-    /// primary was deposed. What the gate held is then discarded, and a connection whose output it held is closed.
+    /// primary was deposed. Then nothing that could reveal those writes leaves: a connection whose output the gate held is closed, and a
+    /// log entry loses its arguments. Work that only waited, such as an EXEC, continues.
     pub(crate) fn open_commit_gate(&mut self, gated: CommitGated, is_released: bool) {
         let cx = &mut self.cx;
         let clients = &mut self.clients;

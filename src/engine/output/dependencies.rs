@@ -2,8 +2,9 @@
 //!
 //! Each shard records a *stamp* for the last write to each hash slot. A stamp is a sequence number in the replication stream, and the
 //! control core publishes the *bound* below which all stamps are committed. A reply that uses data always needs the primary's lease. It
-//! also needs a commit if one of its slots has a stamp that is not below the bound. A dependency carries the *term* of the primary, so
-//! that a later promotion of this server cannot release output that was held before it was deposed.
+//! also needs a commit if one of its slots has a stamp that is not below the bound. A *term* identifies one period in which this server is
+//! a primary, and each dependency records its term. So if the server is deposed and promoted again, the output that was held in the old
+//! term is not released.
 //!
 //! Commands add their dependencies to `Context::dependency`. The code that runs them for a connection or a fragment takes the result from
 //! there, and `commit_gates.rs` holds the output accordingly.

@@ -6,8 +6,9 @@
 //! - A reply depends on a split transaction that some shard has not logged yet. Recovery would drop that transaction and everything after
 //!   it, so replies wait until it is *committed*, which means that all its shards have logged it.
 //!
-//! Unlike the other gates, a disk gate also holds results for other cores, because those would pass them on to their own clients. Once a
-//! core has started gating (`round.rs`), it continues until a periodic tick finds that nothing waits any more.
+//! Unlike the other gates, a disk gate also holds results for other cores, because those would pass them on to their own clients. A core
+//! that adds disk gates is said to be *gating* (`round.rs`). Once it has started, it continues until a periodic tick finds that nothing
+//! waits any more.
 
 use std::sync::Arc;
 
@@ -426,7 +427,8 @@ impl Aof {
         let positions = self.gates.payloads().flat_map(|payload| &payload.positions);
         for position in positions.filter(is_unwritten) {
             position.wake_when_written(cx.index);
-            // If the thread wrote the position before it saw the request, no wakeup will come, so the core must not sleep.
+            // The writer thread may have reached this position just before the call above. Then no wakeup will come, so the core checks
+            // again, and stays awake if the position is written.
             cx.poll_again(position.is_written());
         }
     }

@@ -3,9 +3,10 @@
 //! All cores append their writes to one journal, and each append has a *position*. The journal's thread syncs the appends, and then
 //! advances the *watermark*, which is the position up to which they are durable.
 //!
-//! A gate is added on the client's own core, at the point where the other fsync policies send the output. By then, every write that the
-//! output depends on has been appended, on whichever core it ran. So the gate only has to wait until the watermark reaches the journal's
-//! current position. Requests take the same routes as with the other policies.
+//! A gate is added on the client's own core, at the point where the other fsync policies send the output. By then, the writes that the
+//! output depends on have been appended, on whichever core they ran. So the gate waits until the watermark reaches the last position of the
+//! shards that the output reveals. The exception is a split transaction that some shard has not logged yet: the gate first waits for that,
+//! and gets its position afterwards. Requests take the same routes as with the other policies.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;

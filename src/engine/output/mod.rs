@@ -7,7 +7,8 @@
 //! everything that it must follow has left.** That holds for reads as well, because a GET can reveal another client's write.
 //!
 //! A condition that holds output is called a *gate*. Gates hold output, never a shard: the shards keep executing other requests. There are
-//! five kinds of gates. They are independent of each other, and output leaves when it has passed all that apply.
+//! five kinds of gates. Each kind has its own condition, and output leaves when it has passed all gates that apply. A gate can also hold
+//! what would reveal the same writes by another way, such as an acknowledgement to another core or the values that MIGRATE sends.
 //!
 //! | Gate | Applies | Opens when | File |
 //! |---|---|---|---|
@@ -17,11 +18,16 @@
 //! | push gate | to requests that cause messages or invalidations | the receivers' cores have sent those pushes | `push_acks.rs` |
 //! | subscription gate | to requests that change tracking or subscriptions | all shards know the change | `confirmations.rs` |
 //!
-//! All five use one mechanism. A connection's output (`net/output.rs`) is a sequence of numbered blocks. For each kind of gate, it stores
-//! the first block that is held (`net::Hold`), and only the blocks before all of these can be sent. So replies always leave in order.
-//! While its replies are held, a connection also runs no further requests (`net::AwaitedGates`), which bounds the memory that they take.
+//! A connection's output (`net/output.rs`) is a sequence of numbered blocks. For each kind of gate, it stores the first block that is held
+//! (`net::Hold`), and only the blocks before all of these can be sent. So replies always leave in order. While its replies are held, a
+//! connection also runs no further requests (`net::AwaitedGates`), which bounds the memory that they take. Only changes of subscriptions
+//! may continue: their replies travel with the change, and `confirmations.rs` limits their number.
 //!
-//! Each iteration of the event loop (`Core::turn`) ends with two steps, which are both in `send.rs`:
+//! Two things can be *committed*. A split transaction is committed when all its shards have logged it, which disk and journal gates wait
+//! for. In lossless mode, a write is committed when the in-sync replicas have it, which commit gates wait for.
+//!
+//! Output leaves in two steps, which are both in `send.rs`. They run at the end of each iteration of the event loop (`Core::turn`), and
+//! also during a long iteration:
 //!
 //! 1. `Core::log_changes` appends the iteration's writes to the AOF and the replication stream. It adds a disk gate if necessary.
 //! 2. `Core::send_replies` visits each connection that has new output. It adds journal and commit gates if necessary, and passes the
@@ -32,19 +38,20 @@
 //! # A GET
 //!
 //! 1. `Core::on_receive` gets the bytes, and `Core::run_input` (`request/pipeline.rs`) parses and plans the request.
-//! 2. If this core owns the key's shard, `Core::dispatch` runs the handler, which writes the reply into the output buffer. Otherwise the
-//!    request joins a batch and runs on the other shard. When the batch has returned, `Core::finish_batch` writes the reply.
+//! 2. If this core owns the key's shard, `Core::dispatch` runs the handler, which writes the reply into the output buffer. It does the same
+//!    if the owner sleeps and this core can borrow the shard. Otherwise the request joins a batch and runs on the other core. When the
+//!    batch has returned, `Core::finish_batch` writes the reply.
 //! 3. `Connections::queue_output` puts the connection on the list of those with output.
 //! 4. With the default configuration no gate applies, so `Core::send_replies` passes the reply to the ring at the end of that iteration.
 //!
 //! # A SET with `appendfsync always`
 //!
-//! 1. The request takes the same way in. `Context::describe_reply` records on which shard its reply depends. The handler changes the
-//!    key, records the write as an *effect* in the shard, and writes `+OK` into the output buffer.
+//! 1. The request takes the same way in. Admission records in `Connection::exposure` on which shard its reply depends. The handler changes
+//!    the key, records the write as an *effect* in the shard, and writes `+OK` into the output buffer.
 //! 2. `Core::log_changes` appends the effect to the queue of the journal, which is shared by all cores. If the key is on another shard,
 //!    the core that ran the request has done this before it returned the reply.
-//! 3. `Core::send_replies` calls `Context::gate_until_durable`. The journal's position for that shard is beyond the watermark, so the
-//!    reply is put behind a journal gate. `Context::submit_journal` then starts the journal's thread, and the core serves other clients.
+//! 3. `Core::send_replies` calls `Context::gate_until_durable`. The journal's position for that shard is beyond the watermark, so the reply
+//!    is put behind a journal gate. `Context::submit_journal` then wakes the journal's thread, and the core serves other clients.
 //! 4. That thread writes the queued appends of all cores with one sync, advances the watermark, and wakes the cores that wait for it.
 //! 5. In its next iteration, the core calls `Core::open_journal_gates`, which releases the reply and resumes the connection.
 //!    `Core::send_replies` then passes the `+OK` to the ring.

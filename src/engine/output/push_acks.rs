@@ -8,10 +8,10 @@
 //! 1. The writer's core sends an *acknowledgement request* to each receiving core, behind the pushes. It holds the writer's replies and
 //!    runs no more of its requests. Requests that were read together wait only once. This wait is also the backpressure on publishers.
 //! 2. Each receiving core sends the pushes to its clients, and acknowledges in its next iteration. If the pushes wait at a journal or
-//!    commit gate, so does the acknowledgement. It also waits for an invalidation that has to follow the reply to a batch or a blocking
-//!    command.
-//! 3. When all cores have acknowledged, the writer's replies are passed to the ring, and only then do its next requests run. Those could
-//!    close the gate again, so a client that keeps writing would otherwise never get a reply.
+//!    commit gate, so does the acknowledgement. If a receiver is still waiting for its own reply to a batch or a blocking command, its
+//!    invalidation has to follow that reply, and the acknowledgement waits too.
+//! 3. When all cores have acknowledged, the writer's replies are passed to the ring, and only then do its next requests run. If they ran
+//!    first, the next write could hold the replies again, and a client that keeps writing would never get one.
 
 use std::sync::Arc;
 
@@ -268,7 +268,8 @@ impl Clients {
     #[cold]
     pub fn exchange_acks(&mut self, cx: &mut Context) {
         if !cx.scripting.runs() {
-            // Cores that are still recorded belong to a writer on another core, which requests its acknowledgements from there.
+            // The receiving cores of this core's own writers have been taken already. Any that remain were recorded for a client of another
+            // core. That core requests the acknowledgements, so they are discarded here.
             self.outbox.acks.forget();
         }
         for writer in std::mem::take(&mut self.outbox.acks.due) {

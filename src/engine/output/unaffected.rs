@@ -2,7 +2,7 @@
 //!
 //! While a log is slow, disk gates would hold every reply of a round. A reply is *unaffected*, and leaves at once, if it reveals no
 //! unwritten data. That is the case for a command that uses no data (PING, CONFIG GET, CLIENT, INFO), and for a read of hash slots whose
-//! changes are all written. Such slots are called *clean*.
+//! changes are all written. Such slots are called *clean*. While the journal is open, no reply is exempt from a disk gate.
 //!
 //! Each such command is recorded in `Connection::unaffected` before it runs. At the end of the round, the connection's output is released
 //! if all its commands were recorded and all the recorded slots are clean. So a command that nothing records waits, which is safe.
@@ -49,7 +49,7 @@ pub fn note_read(
     }
 }
 
-/// Records a read of keys on several shards, which are all in `held`, if all its slots are clean.
+/// Records a read of several shards as unaffected, if every slot that it reads is clean. `held` has the shards of those slots.
 #[cold]
 pub fn note_read_of(
     cx: &Context,

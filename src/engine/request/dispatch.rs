@@ -96,7 +96,8 @@ impl Core {
         let runs_inline = plan.order() == Order::Alone;
         let owner = shard_of(found.slot, self.cx.shards);
 
-        // Take the home shard or borrow a parked one. If neither applies, the request joins the batch and runs later.
+        // An inline request for this core's own shard runs now, or waits if that shard is lent. With `Plan::Borrowing`, the core tries to
+        // borrow the shard of a sleeping core. Any other request joins the batch and runs later.
         let mut shard =
             if runs_inline && owner == self.cx.index && !self.cx.crosses_link(command, || *args) {
                 let Some(shard) = self.cx.shard.take() else {
@@ -208,7 +209,8 @@ impl Core {
             self.add_to_batch(connection, plan, owners, command, args);
             return Disposition::Next;
         }
-        // A command that has a lot to delete waits in the input while the deletion proceeds incrementally.
+        // A command that drops a large search index with its documents, or that deletes the keys of whole hash slots, stays in the input
+        // while the keys are deleted in steps. It is then admitted again.
         if command.is_global()
             && let Some(disposition) =
                 self.defer_large_drop(connection, command, args)

@@ -2,15 +2,16 @@
 //!
 //! | Stage | Called by | Function | Result |
 //! |---|---|---|---|
-//! | 1. parse | `parse_and_run` | `Reading::parse` | up to 32 requests, and the reason why parsing stopped |
+//! | 1. parse | `parse_and_run` | `Reading::parse` | usually up to 32 requests, and the reason why parsing stopped |
 //! | 2. preload | `run_requests` | `Core::preload_values` | the values that were on the disk tier are in memory |
 //! | 3. plan | `run_requests` | `Core::plan` | a [`Plan`] that says how the first of these requests run |
 //! | 4. run | `run_plan` | `Core::dispatch` | each request has run on a shard, or has joined the connection's batch |
 //! | 5. launch | `run_input` | `Core::launch_batch` | the batch joins a group, which takes the forward, split or exclusive path |
 //!
-//! [`Core::run_input`] is the entry point, and the functions below it follow in the order in which they call each other. At the end
-//! of the event-loop iteration, the writes are logged and the replies are sent. `engine/output/mod.rs` explains that second half,
-//! and follows a GET and a durable SET through both halves.
+//! [`Core::run_input`] is the entry point. The functions of the stages follow it, and then their helpers. A *batch* holds the requests of
+//! one connection that need other shards, and a *group* holds the batches that travel together. If the plan has already admitted simple
+//! requests, they join the batch in one step, without `run_plan`. At the end of the event-loop iteration, the writes are logged and the
+//! replies are sent. `engine/output/mod.rs` explains that second half, and follows a GET and a durable SET through both halves.
 //!
 //! Three concerns interrupt the stages. Each has its own file, and none affects an ordinary request on an unloaded server:
 //!

@@ -1,4 +1,4 @@
-//! The two points at which backpressure can stop a pipeline: before a plan runs, and before each request.
+//! Lets backpressure stop a pipeline ahead of admission: before a plan runs, and before each request.
 //!
 //! The conditions themselves are elsewhere. `backpressure.rs` limits the memory of requests and replies in flight, and `admit.rs`
 //! knows when writes have to wait for replication, a snapshot, a slot migration or eviction.
