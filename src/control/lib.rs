@@ -69,4 +69,6 @@ pub use title::ProcessTitle;
 pub use users::{all_channels, load_users};
 
 #[cfg(test)]
-slotwise_foundation::prepare_unit_tests!();
+slotwise_foundation::prepare_unit_tests!(slotwise_dispatch::table::declare(&[
+    slotwise_commands::COMMANDS
+]));

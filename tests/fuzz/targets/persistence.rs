@@ -100,6 +100,7 @@ fn file_keys(file: &[u8], piece: usize, raw: bool) -> (Vec<String>, Option<Probl
 /// A log of any bytes: what is read of it does not depend on how the bytes come, and surveying ends where reading does. What
 /// can be read is run over a shard, which stays whole.
 pub fn log(data: &[u8]) {
+    slotwise::declare_commands();
     let whole = items(data, data.len().max(1));
     assert_eq!(items(data, 7), whole, "in pieces");
     let mut survey = Survey::default();
