@@ -46,7 +46,6 @@ wrappers! {
     bind => SYS_bind,
     clock_gettime => SYS_clock_gettime,
     clock_nanosleep => SYS_clock_nanosleep,
-    close => SYS_close,
     connect => SYS_connect,
     epoll_create1 => SYS_epoll_create1,
     epoll_ctl => SYS_epoll_ctl,
@@ -70,7 +69,6 @@ wrappers! {
     open64 => SYS_open,
     pipe2 => SYS_pipe2,
     poll => SYS_poll,
-    read => SYS_read,
     recv => SYS_recvfrom,
     recvmsg => SYS_recvmsg,
     pwrite64 => SYS_pwrite64,
@@ -85,8 +83,40 @@ rename => SYS_rename,
     socket => SYS_socket,
     socketpair => SYS_socketpair,
     unlink => SYS_unlink,
-    write => SYS_write,
     writev => SYS_writev,
+}
+
+// The compiler requires the exact signatures of these three functions, because the standard library relies on them.
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn close(fd: libc::c_int) -> libc::c_int {
+    syscall(libc::SYS_close, fd as usize, 0, 0, 0, 0, 0) as libc::c_int
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn read(fd: libc::c_int, buffer: *mut libc::c_void, length: usize) -> isize {
+    syscall(
+        libc::SYS_read,
+        fd as usize,
+        buffer as usize,
+        length,
+        0,
+        0,
+        0,
+    )
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn write(fd: libc::c_int, buffer: *const libc::c_void, length: usize) -> isize {
+    syscall(
+        libc::SYS_write,
+        fd as usize,
+        buffer as usize,
+        length,
+        0,
+        0,
+        0,
+    )
 }
 
 #[unsafe(no_mangle)]
