@@ -36,7 +36,7 @@ pub fn charge<'a>(
     let Some(first) = first_key(command, args) else {
         return;
     };
-    let mut shards: SmallVec<[&mut Shard; 1]> = shards.into_iter().collect();
+    let mut shards: SmallVec<&mut Shard, 1> = shards.into_iter().collect();
     let count = shards[0].keyspace.shards();
     let owner = first.shard(count);
     let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) else {

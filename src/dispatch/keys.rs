@@ -11,7 +11,7 @@ use slotwise_foundation::resp::request::Args;
 use super::spec::{Access, Begin, Command, Find, KeySpec};
 
 /// Places of keys among the arguments, with what is done to each.
-pub type KeyPlaces = SmallVec<[(u32, Access); 8]>;
+pub type KeyPlaces = SmallVec<(u32, Access), 8>;
 
 /// The keys of a request; `None` when the arguments do not fit the specifications (a bad count).
 pub fn key_places(command: &Command, args: &Args<'_>) -> Option<KeyPlaces> {

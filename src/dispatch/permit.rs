@@ -162,7 +162,7 @@ fn asked<T>(
     let flags = command.spec.flags;
     // Arguments that do not fit the specifications name no key: the command itself will refuse them.
     let places = key_places(command.spec, args).unwrap_or_default();
-    let keys: SmallVec<[(u32, Need); 8]> = places
+    let keys: SmallVec<(u32, Need), 8> = places
         .iter()
         .map(
             |&(place, access)| match access.has(Access::VARIABLE_FLAGS) {
@@ -198,7 +198,7 @@ fn need_of(access: Access) -> Need {
     }
 }
 
-type Databases = SmallVec<[(u32, DatabaseNeed); 2]>;
+type Databases = SmallVec<(u32, DatabaseNeed), 2>;
 
 /// The databases that a command accesses. MOVE and COPY need both source and destination; Valkey 9.1.0 checks only one.
 fn databases(command: &Registered, args: &Args<'_>) -> Databases {
@@ -227,7 +227,7 @@ fn databases(command: &Registered, args: &Args<'_>) -> Databases {
     needs
 }
 
-type Channels = SmallVec<[(u32, ChannelNeed); 8]>;
+type Channels = SmallVec<(u32, ChannelNeed), 8>;
 
 /// The channels that a command publishes or subscribes to. Giving up a subscription needs no permission.
 fn channels(command: &Registered, args: &Args<'_>) -> Channels {

@@ -45,7 +45,7 @@ impl Reads {
 }
 
 /// Lookups in tables whose buckets have been prefetched.
-struct Lookups<'a, E: Element>(SmallVec<[(&'a Table<E>, u64); 32]>);
+struct Lookups<'a, E: Element>(SmallVec<(&'a Table<E>, u64), 32>);
 
 impl<'a, E: Element> Lookups<'a, E> {
     /// A smaller table that a pipeline uses is likely to be in the cache, or not worth hashing a name twice.
@@ -77,8 +77,8 @@ pub fn prefetch_elements<'a>(
 ) {
     let mut in_tables = Lookups::<Blob>(SmallVec::new());
     let mut in_sorted_sets = Lookups::<Member>(SmallVec::new());
-    let mut filters = SmallVec::<[&Bloom; 32]>::new();
-    let mut series = SmallVec::<[&Series; 32]>::new();
+    let mut filters = SmallVec::<&Bloom, 32>::new();
+    let mut series = SmallVec::<&Series, 32>::new();
     for (reads, args) in requests {
         let Some(value) = keyspace
             .find(args.db(), &args.key(1))

@@ -15,7 +15,7 @@ use super::spec::{Flags, Run};
 use super::table::Registered;
 
 /// The keys of a request.
-pub type Keys<'a> = SmallVec<[&'a [u8]; 8]>;
+pub type Keys<'a> = SmallVec<&'a [u8], 8>;
 
 /// The properties of a request that matter for its routing.
 pub fn request_of(flags: Flags, caller: &Caller, is_write: bool) -> Request {

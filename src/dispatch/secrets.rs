@@ -9,7 +9,7 @@ use slotwise_foundation::config;
 use slotwise_foundation::resp::request::Args;
 
 /// Places of arguments that must not be shown.
-pub type Secrets = SmallVec<[usize; 4]>;
+pub type Secrets = SmallVec<usize, 4>;
 
 /// Which arguments of a request are secrets.
 pub fn of_request(command: &Registered, args: &Args<'_>) -> Secrets {

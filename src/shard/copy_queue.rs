@@ -82,8 +82,7 @@ impl CopyQueue {
         mut drop: impl FnMut(usize, &mut KeyEntry) -> Trimmed,
     ) {
         let (is_probation, queue) = (self.is_probation_next(), self.next_queue());
-        let keys: smallvec::SmallVec<[Hint; BATCH]> =
-            queue.drain(..BATCH.min(queue.len())).collect();
+        let keys: smallvec::SmallVec<Hint, BATCH> = queue.drain(..BATCH.min(queue.len())).collect();
         Keyspace::prefetch(keys.iter().map(|key| (&*keyspace, *key)));
         for key in keys {
             let Some((db, entry)) = keyspace.find_hinted(key) else {

@@ -61,7 +61,7 @@ pub enum Eviction {
 /// always reaches it.
 pub fn threshold(shards: impl Iterator<Item = (u64, [u64; QUANTILES])>) -> u64 {
     let weighted = shards.flat_map(|(keys, quantiles)| quantiles.map(|score| (score, keys)));
-    let mut weighted: SmallVec<[(u64, u64); 16 * QUANTILES]> = weighted.collect();
+    let mut weighted: SmallVec<(u64, u64), { 16 * QUANTILES }> = weighted.collect();
     weighted.sort_unstable_by_key(|(score, _)| Reverse(*score));
     let wanted = weighted.iter().map(|(_, keys)| keys).sum::<u64>() / QUANTILES as u64;
     let mut colder = 0;

@@ -46,7 +46,7 @@ impl Replayable {
 /// The keys that a request has read besides its destination.
 struct Sources {
     /// Their shards, ascending, without that of the destination.
-    shards: SmallVec<[usize; 8]>,
+    shards: SmallVec<usize, 8>,
     /// One of them has expired but could not be deleted, as on a writable replica. A replay would find it.
     has_expired_key: bool,
 }
@@ -170,7 +170,7 @@ fn record_outcome(shard: &mut Shard, db: usize, key: &Key<'_>) {
 }
 
 fn record_request(shard: &mut Shard, args: &Args<'_>, audience: Audience) {
-    let request: SmallVec<[&[u8]; 8]> = args.iter_from(0).collect();
+    let request: SmallVec<&[u8], 8> = args.iter_from(0).collect();
     shard.record_for(audience, |shard| shard.effects.record(args.db(), &request));
 }
 

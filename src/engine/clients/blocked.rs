@@ -361,7 +361,7 @@ fn count_served(cx: &Context, blocking: &Blocking) {
 
 /// Removes a waiter from its keys: directly on the shards in `held`, by messages elsewhere.
 pub fn remove_waiter(cx: &mut Context, held: &mut [&mut Shard], waiter: &Arc<Waiter>) {
-    let mut told: SmallVec<[usize; 8]> = SmallVec::new();
+    let mut told: SmallVec<usize, 8> = SmallVec::new();
     for key in waiter.keys() {
         let owner = cx.owner_of(key);
         if let Some(shard) = find_shard(held, owner) {

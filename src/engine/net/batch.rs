@@ -109,7 +109,7 @@ pub struct RunningQuery {
 #[derive(Default)]
 pub struct Batch {
     origin: Origin,
-    sources: SmallVec<[Source; 16]>,
+    sources: SmallVec<Source, 16>,
     inline: Vec<u8>,
     /// Its group, while it adds requests or reads replies. Otherwise the [`Pool`] has that.
     group: Option<Box<Group>>,
@@ -117,13 +117,13 @@ pub struct Batch {
     /// Its index among the members of that.
     pub(super) member: u16,
     /// In the order of first use.
-    parts: SmallVec<[Part; 12]>,
+    parts: SmallVec<Part, 12>,
     /// The stand-in for the current caller, which all fragments share.
     stand_in: Option<StandIn>,
     /// The indexes of its requests in `Group::divided`.
     divided: Range<usize>,
     /// The part of each of their keys.
-    share_keys: SmallVec<[u16; 16]>,
+    share_keys: SmallVec<u16, 16>,
     /// The number of the EXEC that is being added.
     exec: Option<u32>,
     is_launched: bool,
@@ -423,7 +423,7 @@ impl Batch {
                 self.fragment(part)
                     .extend_share(args, distance, std::iter::from_fn(next_key));
             }
-            self.share_keys.extend_from_slice(&parts[..count]);
+            self.share_keys.extend_from_slice_copy(&parts[..count]);
         }
         self.sources
             .push(Source::Shares((self.share_keys.len() - known) as u32));

@@ -29,7 +29,7 @@ use crate::output::commit_gates::CommitGated;
 use crate::output::journal_gates::JournalGated;
 
 /// A set of cores, given by their indexes.
-type Cores = SmallVec<[u16; 4]>;
+type Cores = SmallVec<u16, 4>;
 
 /// Used instead of a client ID for an invalidation that several clients have caused.
 pub const SEVERAL_WRITERS: u64 = u64::MAX;

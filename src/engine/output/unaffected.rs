@@ -7,7 +7,7 @@
 //! Each such command is recorded in `Connection::unaffected` before it runs. At the end of the round, the connection's output is released
 //! if all its commands were recorded and all the recorded slots are clean. So a command that nothing records waits, which is safe.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::net::{Connection, Hold};
 use slotwise_dispatch::keys::key_places;
@@ -35,7 +35,7 @@ pub fn note_read(
     }
     let is_on_home_shard = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
     let slots = match command.spec.run {
-        Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(smallvec![slot]),
+        Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(SmallVec::from([slot])),
         _ if command.reveals_no_data() => Some(SmallVec::new()),
         _ => read_slots(command.spec, args),
     };
@@ -130,7 +130,7 @@ pub fn are_unaffected(fragment: &Fragment, home: Option<&Shard>, table: &Command
 
 /// The slots of a command's keys, if it is a read that cannot block and is not a single-key command. Returns `None` for all other
 /// commands.
-pub fn read_slots(spec: &Command, args: &Args<'_>) -> Option<SmallVec<[Slot; 32]>> {
+pub fn read_slots(spec: &Command, args: &Args<'_>) -> Option<SmallVec<Slot, 32>> {
     let reads = matches!(spec.run, Run::Keys { .. } | Run::Plan(_, Extent::Keys))
         && spec.flags.has(Flags::READONLY)
         && !spec.flags.has(Flags::BLOCKING);

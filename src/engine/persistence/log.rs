@@ -142,7 +142,7 @@ impl Aof {
         if let Some(own) = held.iter_mut().find(|shard| shard.index == cx.index) {
             replicate(cx, own);
         }
-        let mut has_part: SmallVec<[bool; 64]> = SmallVec::new();
+        let mut has_part: SmallVec<bool, 64> = SmallVec::new();
         let mut is_slow = false;
         for shard in held.iter_mut() {
             has_part.push(shard.effects.has_step());
@@ -449,7 +449,7 @@ struct Sync {
 /// The unit may have computed its writes from any of the shards. One whose log can still lose data gets an empty part, so that recovery
 /// keeps the writes only together with that data. It needs none if the unit follows a transaction that is tied to the same data.
 pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
-    type Parts = SmallVec<[u16; 16]>;
+    type Parts = SmallVec<u16, 16>;
     let (mut logged, mut streamed) = (Parts::new(), Parts::new());
     let is_shared = shards.len() > 1 && shards.iter().any(|shard| shard.effects.has_part());
     let followed = shards

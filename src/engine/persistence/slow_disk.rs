@@ -22,7 +22,7 @@ use crate::context::{Context, Held};
 use crate::persistence::log::Aof;
 
 /// Slots that recorded commands have changed; `None` means any.
-type Slots = Option<SmallVec<[Slot; 32]>>;
+type Slots = Option<SmallVec<Slot, 32>>;
 
 /// Measures for how long the AOF's disk has completed nothing that replies wait for.
 #[derive(Default)]

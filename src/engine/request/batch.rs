@@ -297,7 +297,7 @@ impl Exchange {
         args: &Args<'_>,
     ) {
         if plan.order() >= Order::Sequential {
-            let mut owners = Owners::from_slice(&[owner as u16]);
+            let mut owners = Owners::from(&[owner as u16]);
             cx.add_linked(&mut owners, command, args);
             return self.add_sequential(cx, connection, plan, &owners, command, args);
         }

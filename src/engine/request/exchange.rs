@@ -53,7 +53,7 @@ pub(crate) struct Exchange {
     /// Envelopes that were taken from the inbox and are not handled yet.
     received: VecDeque<Box<Node<Envelope>>>,
     /// The peers with something to send.
-    pending: SmallVec<[u16; 32]>,
+    pending: SmallVec<u16, 32>,
     /// Sequential fragments that continue elsewhere, once their writes so far are logged.
     pub passing: Fragments,
     /// Connections whose batch is back and waits for the commit of a transaction.
@@ -185,7 +185,7 @@ impl Exchange {
     }
 
     /// Takes the cores for which something waits. `send` or `take_own_replies` must be called for each.
-    pub(super) fn take_pending(&mut self) -> SmallVec<[u16; 32]> {
+    pub(super) fn take_pending(&mut self) -> SmallVec<u16, 32> {
         for &core in &self.pending {
             self.peers[usize::from(core)]
                 .get_or_insert_default()

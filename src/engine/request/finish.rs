@@ -63,7 +63,7 @@ impl Core {
     /// Handles fragments that are back with their replies. With many shards each has few connections, so their cache misses
     /// overlap only across fragments.
     pub(crate) fn on_fragments(&mut self, fragments: impl IntoIterator<Item = Box<Fragment>>) {
-        let mut complete = SmallVec::<[Place; 32]>::new();
+        let mut complete = SmallVec::<Place, 32>::new();
         for mut fragment in fragments {
             self.exchange.count_returned(&mut fragment);
             self.command_log.add_slow_runs(&mut fragment.slow);
@@ -97,7 +97,7 @@ impl Core {
     pub(crate) fn finish_committed(&mut self) {
         while self.exchange.awaited_commit().is_some() {
             let committed = || self.exchange.take_committed(&self.cx.links.commits);
-            let complete: SmallVec<[Place; 32]> = std::iter::from_fn(committed).collect();
+            let complete: SmallVec<Place, 32> = std::iter::from_fn(committed).collect();
             let Some(first) = complete.first() else {
                 break;
             };

@@ -175,7 +175,7 @@ impl Reading {
         if let [shard] = held {
             return self.prefetch_keys(shard, keys.iter().map(|key| (db, *key)));
         }
-        let mut found = smallvec::SmallVec::<[(&Keyspace, Hint); LOOKAHEAD]>::new();
+        let mut found = smallvec::SmallVec::<(&Keyspace, Hint), LOOKAHEAD>::new();
         for key in keys {
             let owner = shard_of(key.slot, held[0].keyspace.shards());
             if let Ok(at) = held.binary_search_by_key(&owner, |shard| shard.index) {

@@ -31,8 +31,8 @@ pub(super) struct Window<'a> {
     client: &'a Client,
     all: &'a Args<'a>,
     items: &'a [Item],
-    pub orders: SmallVec<[Order; LOOKAHEAD]>,
-    roles: SmallVec<[Role; LOOKAHEAD]>,
+    pub orders: SmallVec<Order, LOOKAHEAD>,
+    roles: SmallVec<Role, LOOKAHEAD>,
     needs: &'a [OnceCell<Need>],
     /// Requests with these flags have to be checked for an observer; `None` if all have to.
     observed: Option<Flags>,
@@ -388,7 +388,7 @@ impl<'a> Window<'a> {
         let mut slots: Slots = earlier.map(|(_, key)| key_slot(key)).collect();
         for index in after(span.unwatch)..exec {
             if self.running(index).is_some_and(|it| it.is(Behavior::Watch)) {
-                slots.extend_from_slice(&self.need(index).slots);
+                slots.extend_from_slice_copy(&self.need(index).slots);
             }
         }
         slots
@@ -455,7 +455,7 @@ impl<'a> Window<'a> {
                 _ => false,
             };
             let part = need_of(cx, command, &args, is_wide);
-            need.slots.extend_from_slice(&part.slots);
+            need.slots.extend_from_slice_copy(&part.slots);
             merge(&mut need.owners, &part.owners);
         }
         need
@@ -552,8 +552,8 @@ pub fn declared_need(
     };
     let slots = match (scope, args.hashed_key()) {
         (Scope::Any, _) if !command.publishes() => Slots::new(),
-        (Scope::Slot(slot), _) => Slots::from_slice(&[slot]),
-        (_, Some((_, key))) if has_one_key => Slots::from_slice(&[key.slot]),
+        (Scope::Slot(slot), _) => Slots::from(&[slot]),
+        (_, Some((_, key))) if has_one_key => Slots::from(&[key.slot]),
         _ => {
             let places = key_places(command.spec, args).unwrap_or_default();
             let slot = |place: usize| match args.hashed_key() {

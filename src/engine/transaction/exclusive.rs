@@ -99,7 +99,7 @@ fn shared_shards(transactions: &[Arc<Transaction>]) -> Option<Owners> {
     let first = transactions
         .first()
         .filter(|it| matches!(it.work, Work::Batch { .. }))?;
-    let mut shards = Owners::from_slice(&first.participants);
+    let mut shards = Owners::from(&first.participants[..]);
     for next in transactions.iter().take_while(|it| it.is_quick_batch()) {
         if shards.len() >= SHARED_SHARDS_MAX || next.participants.len() > SHARED_SHARDS_MAX {
             break;

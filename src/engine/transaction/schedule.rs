@@ -213,7 +213,7 @@ impl Core {
 
     /// Takes back the fragments of this core's split transactions that have run.
     pub(crate) fn finish_splits(&mut self) {
-        let mut fragments = SmallVec::<[_; 32]>::new();
+        let mut fragments = SmallVec::<_, 32>::new();
         self.transactions.take_fragments(&mut fragments);
         fragments.iter().for_each(|it| it.prefetch());
         fragments.iter().for_each(|it| it.prefetch_replies());

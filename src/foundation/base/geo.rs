@@ -451,7 +451,7 @@ impl Probe<'_> {
 }
 
 /// Ranges of scores, from the first of a pair to below the second.
-pub type ScoreRanges = SmallVec<[(f64, f64); 9]>;
+pub type ScoreRanges = SmallVec<(f64, f64), 9>;
 
 impl<'a> Shape<'a> {
     /// The area, prepared for being asked about many points.

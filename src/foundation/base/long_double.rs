@@ -423,7 +423,7 @@ impl LongDouble {
     }
 
     fn parse_decimal(text: &[u8]) -> Option<LongDouble> {
-        let mut digits = smallvec::SmallVec::<[u8; 32]>::new();
+        let mut digits = smallvec::SmallVec::<u8, 32>::new();
         let mut exponent: i64 = 0;
         let (mut digits_seen, mut after_point) = (false, false);
         let mut rest = text;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use smallvec::{Array, SmallVec};
+use smallvec::SmallVec;
 
 use super::background_drop::BackgroundDrop;
 
@@ -182,7 +182,7 @@ lists! {
     [T: Wire] Vec<T>;
     [T: Wire] Box<[T]>;
     [T: Wire] Arc<[T]>;
-    [T: Wire, A: Array<Item = T>] SmallVec<A>;
+    [T: Wire, const N: usize] SmallVec<T, N>;
 }
 
 impl<T: Wire> Wire for VecDeque<T> {

@@ -115,7 +115,7 @@ impl Run {
 }
 
 /// Codes that take the place of one.
-type Codes = SmallVec<[u8; 8]>;
+type Codes = SmallVec<u8, 8>;
 
 fn push_run(codes: &mut Codes, value: u8, count: usize) {
     match (value, count) {

@@ -88,7 +88,7 @@ pub struct Gathered {
     source: Arc<dyn Slices>,
     range: Range<usize>,
     /// These point into `source`, which cannot change while it is shared.
-    vectors: SmallVec<[libc::iovec; 4]>,
+    vectors: SmallVec<libc::iovec, 4>,
     /// This points to `vectors`, which is why the struct is boxed.
     header: libc::msghdr,
 }

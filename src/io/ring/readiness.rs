@@ -22,7 +22,7 @@ pub fn readable(
         events: libc::POLLIN,
         revents: 0,
     };
-    let mut entries: SmallVec<[libc::pollfd; 16]> = fds.into_iter().map(entry).collect();
+    let mut entries: SmallVec<libc::pollfd, 16> = fds.into_iter().map(entry).collect();
     // SAFETY: the kernel writes to as many entries as there are, before the call returns.
     let found = unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as _, timeout_ms) };
     entries

@@ -27,9 +27,9 @@ pub type StandIn = Arc<dyn Any + Send + Sync>;
 #[derive(Default)]
 pub struct Envelope {
     /// Fragments for the receiver's shard.
-    pub requests: SmallVec<[Box<Fragment>; 2]>,
+    pub requests: SmallVec<Box<Fragment>, 2>,
     /// Fragments that return with their replies.
-    pub replies: SmallVec<[Box<Fragment>; 2]>,
+    pub replies: SmallVec<Box<Fragment>, 2>,
 }
 
 /// See the module documentation.
@@ -50,7 +50,7 @@ pub struct Fragment {
     /// The stand-ins of those that need one, by ascending index in `callers`.
     stand_ins: Vec<(u16, StandIn)>,
     /// If it is sequential: the shards of all its requests, ascending.
-    pub shards: SmallVec<[u16; 16]>,
+    pub shards: SmallVec<u16, 16>,
     /// Its requests say which shard they need.
     pub is_sequential: bool,
     /// Its remaining requests run on the exclusive path, because one of them needs several shards.

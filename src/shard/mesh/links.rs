@@ -377,7 +377,7 @@ impl<S, T: Sequenced> Links<S, T> {
                     .enqueue(sequence, transaction.clone());
             }
         }
-        let mut sequenced = SmallVec::<[Vec<T>; 2]>::new();
+        let mut sequenced = SmallVec::<Vec<T>, 2>::new();
         self.enqueued
             .complete(first..first + count, new, |first, batch| {
                 self.sequence(first, &batch);

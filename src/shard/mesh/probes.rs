@@ -88,12 +88,12 @@ impl Probes {
         now_ms: i64,
         is_relevant: impl Fn(usize) -> bool,
         is_asleep: impl Fn(usize) -> bool,
-    ) -> SmallVec<[usize; 16]> {
+    ) -> SmallVec<usize, 16> {
         let probe_of = |core: usize| match is_asleep(core) {
             true => self.by_core[core].0.load(SeqCst),
             false => NO_PROBE,
         };
-        let (mut found, mut sleeping) = (SmallVec::new(), SmallVec::<[_; 16]>::new());
+        let (mut found, mut sleeping) = (SmallVec::new(), SmallVec::<_, 16>::new());
         for core in self.candidates().filter(|core| is_relevant(*core)) {
             if !self.is_wanted(core, now_ms + WANTED_MS / 2) {
                 self.wanted_until_ms[core].store(now_ms + WANTED_MS, Relaxed);
@@ -117,7 +117,7 @@ impl Probes {
 
     /// All cores, but for the idle ones if none of these has input.
     fn candidates(&self) -> impl Iterator<Item = usize> {
-        let before: SmallVec<[u64; 4]> = self.idle.iter().map(|it| it.load(SeqCst)).collect();
+        let before: SmallVec<u64, 4> = self.idle.iter().map(|it| it.load(SeqCst)).collect();
         let skips_idle = before
             .iter()
             .map(|it| it.count_ones() as usize)

@@ -31,7 +31,7 @@ pub struct Addressed {
 }
 
 /// The data cores that have got mail, and have to be woken.
-pub type Receivers = SmallVec<[usize; 8]>;
+pub type Receivers = SmallVec<usize, 8>;
 
 /// The pushes that wait for their turn.
 #[derive(Default)]

@@ -70,7 +70,7 @@ pub struct Extras {
     /// The last request has blocked its client, and has no reply yet.
     pub blocked: Option<Arc<Waiter>>,
     /// Cores that have been sent invalidations or messages of these requests, and have to acknowledge them.
-    pub ack_cores: SmallVec<[u16; 4]>,
+    pub ack_cores: SmallVec<u16, 4>,
 }
 
 impl Extras {

@@ -21,7 +21,7 @@ use slotwise_foundation::base::glob;
 use slotwise_foundation::base::maps::is_sparse;
 
 /// Cores, ascending.
-pub type Cores = SmallVec<[u16; 4]>;
+pub type Cores = SmallVec<u16, 4>;
 
 /// A subscription that begins or ends.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ impl Subscription {
 }
 
 /// Subscribers of one name by core; a core with none is not listed.
-type Counts = SmallVec<[(u16, i32); 1]>;
+type Counts = SmallVec<(u16, i32), 1>;
 
 /// A name with its counts, and its signature if it is a pattern. It is looked up by the name.
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ impl Audience {
         let names = &mut self.topics[change.topic as usize];
         let mut counts = names
             .get(&*change.name)
-            .map_or_else(Counts::new, |entry| Counts::from_slice(entry.counts()));
+            .map_or_else(Counts::new, |entry| Counts::from(&entry.counts()[..]));
         let by = if change.begins { 1 } else { -1 };
         match counts.binary_search_by_key(&core, |(of, _)| *of) {
             Ok(at) if counts[at].1 + by == 0 => drop(counts.remove(at)),

@@ -23,7 +23,7 @@ struct KeyChange {
     /// The client that has changed the key last; zero if it has expired or was evicted.
     writer: u64,
     /// The databases in which a key with this name has changed. An invalidation names no database.
-    databases: SmallVec<[u32; 2]>,
+    databases: SmallVec<u32, 2>,
 }
 
 impl ChangedKeys {

@@ -29,7 +29,7 @@ const SLACK_MAX: u64 = 256;
 pub type Whereabouts = (u16, u64);
 
 /// The clients that have read a key.
-pub type Readers = SmallVec<[Tracker; 2]>;
+pub type Readers = SmallVec<Tracker, 2>;
 
 /// A client that tracks keys.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ pub struct PrefixTrackers {
 #[derive(Debug)]
 struct Entry {
     key: Box<[u8]>,
-    clients: SmallVec<[u64; 2]>,
+    clients: SmallVec<u64, 2>,
 }
 
 /// Which clients must be told of changes on one shard.
@@ -271,7 +271,7 @@ impl Tracking {
 
     /// The groups whose prefix a key has, the shortest first.
     pub fn groups_of(&self, key: &[u8]) -> impl Iterator<Item = &Arc<PrefixTrackers>> {
-        let mut found: SmallVec<[&Arc<PrefixTrackers>; 4]> = SmallVec::new();
+        let mut found: SmallVec<&Arc<PrefixTrackers>, 4> = SmallVec::new();
         let mut candidates = &self.groups[..];
         let mut stem = key;
         // A prefix of the stem that sorts before some other prefix, which is not above the stem, is shared by both. So each round

@@ -95,7 +95,7 @@ impl Translator {
     }
 
     fn rewrite(&mut self, bytes: &mut [u8]) {
-        let args: SmallVec<[&[u8]; ARGS_MAX]> = self
+        let args: SmallVec<&[u8], ARGS_MAX> = self
             .args
             .iter()
             .map(|range| &bytes[range.clone()])

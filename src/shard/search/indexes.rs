@@ -37,9 +37,9 @@ struct Prefixes {
 }
 
 impl Prefixes {
-    fn covering(&self, key: &[u8]) -> SmallVec<[u64; 4]> {
+    fn covering(&self, key: &[u8]) -> SmallVec<u64, 4> {
         let prefixes = self.lengths.iter().map_while(|length| key.get(..*length));
-        let mut ids: SmallVec<_> = prefixes
+        let mut ids: SmallVec<_, _> = prefixes
             .filter_map(|prefix| self.ids.get(prefix))
             .flatten()
             .copied()

@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 use slotwise_foundation::base::slot::Slot;
 
 /// Shard indexes, ascending, each once.
-pub type Owners = SmallVec<[u16; 16]>;
+pub type Owners = SmallVec<u16, 16>;
 /// The hash slots of a request's keys.
-pub type Slots = SmallVec<[Slot; 16]>;
+pub type Slots = SmallVec<Slot, 16>;
 
 /// This many consecutive requests that can run in parallel are worth a batch of their own.
 const PARALLEL_MIN: usize = 24;
@@ -97,7 +97,7 @@ const SLOTS_MAX: usize = 256;
 /// Whether sequential requests return to a slot after they have left its shard. Other clients could then run in between, unless
 /// the shards are held together.
 pub fn revisits_a_slot<'a>(needs: impl Iterator<Item = &'a Need>) -> bool {
-    let mut slots = SmallVec::<[Slot; 64]>::new();
+    let mut slots = SmallVec::<Slot, 64>::new();
     let (mut left, mut shard) = (0, None);
     for need in needs.filter(|need| !need.owners.is_empty()) {
         if shard.replace(need.owners[0]) != Some(need.owners[0]) {
@@ -106,7 +106,7 @@ pub fn revisits_a_slot<'a>(needs: impl Iterator<Item = &'a Need>) -> bool {
         if left > SLOTS_MAX || need.slots.iter().any(|it| slots[..left].contains(it)) {
             return true;
         }
-        slots.extend_from_slice(&need.slots);
+        slots.extend_from_slice_copy(&need.slots);
     }
     false
 }
@@ -122,7 +122,7 @@ pub fn hops_cost_more(hops: usize, weight: usize, cpus: usize) -> bool {
 #[inline]
 pub fn merge(set: &mut Owners, shards: &[u16]) {
     if set.is_empty() && shards.is_sorted_by(|a, b| a < b) {
-        return set.extend_from_slice(shards);
+        return set.extend_from_slice_copy(shards);
     }
     for shard in shards {
         if let Err(at) = set.binary_search(shard) {

@@ -24,7 +24,7 @@ pub const SHARED_MIN: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Segment {
     /// None is empty or longer than [`CHUNK_MAX`].
-    chunks: SmallVec<[Vec<u8>; 1]>,
+    chunks: SmallVec<Vec<u8>, 1>,
     len: usize,
     /// The database that must be selected at its start, and the one that is selected at its end.
     dbs: Option<(u32, u32)>,

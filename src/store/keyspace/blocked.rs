@@ -58,7 +58,7 @@ pub struct Wait {
     /// The type of value that can serve it.
     pub awaits: Awaits,
     /// Indexes of the arguments that are the keys it waits for.
-    pub keys: SmallVec<[u32; 4]>,
+    pub keys: SmallVec<u32, 4>,
     /// Index of the argument that is the target key of BLMOVE. The target's shard must be held too when the client is
     /// served.
     pub target: Option<u32>,

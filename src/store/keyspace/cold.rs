@@ -140,7 +140,7 @@ impl ColdEntry for KeyEntry {
     fn record(&self) -> Option<Record> {
         self.share_cold().map(|(store, stub)| Record {
             store,
-            stub: smallvec::SmallVec::from_slice(stub),
+            stub: smallvec::SmallVec::from(stub),
         })
     }
 

@@ -628,7 +628,7 @@ impl Keyspace {
     /// of them overlap. Use it for a few dozen at a time: more would evict each other from the cache.
     #[inline]
     pub fn prefetch<'a>(keys: impl Iterator<Item = (&'a Keyspace, Hint)>) {
-        let mut lookups = smallvec::SmallVec::<[_; 48]>::new();
+        let mut lookups = smallvec::SmallVec::<_, 48>::new();
         for (keyspace, key) in keys {
             if let Some(table) = keyspace.table(key.db as usize, key.slot) {
                 table.prefetch_bucket(key.hash);

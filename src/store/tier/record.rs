@@ -174,7 +174,7 @@ impl Store {
 #[allow(missing_docs)]
 pub struct Record {
     pub store: Arc<Store>,
-    pub stub: SmallVec<[u8; 16]>,
+    pub stub: SmallVec<u8, 16>,
 }
 
 impl Record {
@@ -186,7 +186,7 @@ impl Record {
             &header.length.to_le_bytes(),
             rest,
         ] {
-            stub.extend_from_slice(part);
+            stub.extend_from_slice_copy(part);
         }
         Record { store, stub }
     }
@@ -221,7 +221,7 @@ impl Record {
 #[allow(missing_docs)]
 pub struct WeakRecord {
     store: Weak<Store>,
-    pub stub: SmallVec<[u8; 16]>,
+    pub stub: SmallVec<u8, 16>,
 }
 
 impl From<Record> for WeakRecord {

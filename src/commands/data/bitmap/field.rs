@@ -147,7 +147,7 @@ enum What {
     Increment(i64),
 }
 
-type Operations = SmallVec<[Operation; 4]>;
+type Operations = SmallVec<Operation, 4>;
 
 /// The kind that a word like `u8` or `i64` names.
 fn field_kind(word: &[u8]) -> Result<FieldKind, ErrorReply> {

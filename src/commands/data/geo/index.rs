@@ -125,7 +125,7 @@ fn geoadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     if words == 0 || !words.is_multiple_of(3) || options.only_new && options.only_existing {
         return Err(ErrorReply::SYNTAX);
     }
-    let mut scores: SmallVec<[f64; 8]> = SmallVec::with_capacity(words / 3);
+    let mut scores: SmallVec<f64, 8> = SmallVec::with_capacity(words / 3);
     for at in (first..args.len()).step_by(3) {
         scores.push(point(args, at)?.score());
         if args.get(at + 2).len() > MEMBER_BYTES_MAX {

@@ -75,10 +75,10 @@ fn point(args: &Args<'_>, at: usize) -> Result<Point, ErrorReply> {
 /// A distance with four digits behind the point, as text in both versions of the protocol.
 fn reply_distance(reply: &mut Reply<'_>, distance: f64) {
     let units = (distance * 10_000.0).round_ties_even() as u64;
-    let mut text = smallvec::SmallVec::<[u8; 32]>::from_slice(&format_u64(units / 10_000));
+    let mut text = smallvec::SmallVec::<u8, 32>::from(&format_u64(units / 10_000)[..]);
     let fraction = format_u64(10_000 + units % 10_000);
     text.push(b'.');
-    text.extend_from_slice(&fraction[1..]);
+    text.extend_from_slice_copy(&fraction[1..]);
     reply.bulk(&text);
 }
 

@@ -269,7 +269,7 @@ pub(super) const HGETDEL: Command = Command {
 };
 
 /// Names of fields that a command has done something to.
-type Names<'a> = SmallVec<[&'a [u8]; 8]>;
+type Names<'a> = SmallVec<&'a [u8], 8>;
 
 /// The fields of a command without options: `key FIELDS numfields field ...`.
 fn fields<'a>(
@@ -403,7 +403,7 @@ fn set_times(
     let (condition, fields) = (options.condition, options.fields(args));
     let is_there = settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
     let is_past = shard.is_past(time);
-    let (mut done, mut answers) = (Timed::default(), SmallVec::<[i64; 8]>::new());
+    let (mut done, mut answers) = (Timed::default(), SmallVec::<i64, 8>::new());
     let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     if let Some(hash) = hash.filter(|_| is_there) {
         for field in fields {
@@ -478,7 +478,7 @@ fn hpersist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     shard.write_as::<Hash>(&args.caller, &key)?;
     let fields = fields(args)?;
     settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
-    let (mut done, mut answers) = (Names::new(), SmallVec::<[i64; 8]>::new());
+    let (mut done, mut answers) = (Names::new(), SmallVec::<i64, 8>::new());
     let mut hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     for field in fields {
         let time = hash.as_ref().and_then(|hash| hash.time(field));
@@ -590,7 +590,7 @@ fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     shard.changed_by(db, &key, Class::Hash, "hset", names.len() as u64);
     shard.notify_subkeys(db, &key, "hset", || names.clone().collect());
     let parts = options.fields(args);
-    let parts: SmallVec<[&[u8]; 8]> = parts.collect();
+    let parts: SmallVec<&[u8], 8> = parts.collect();
     let number = format_u64(names.len() as u64);
     match options.expiry {
         Expiry::At(time) if shard.is_past(time) => {

@@ -3,7 +3,7 @@
 //! Each does at once what its twin without the B does, or says that it has to wait; when an element has come it runs
 //! again (`Shards::block`). What it has done is recorded as the twin.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
@@ -212,7 +212,7 @@ fn brpoplpush(
 pub(super) fn wait_to_move(shards: &mut Shards<'_>, until: Option<i64>) {
     shards.block(Wait {
         awaits: Awaits::List,
-        keys: smallvec![1],
+        keys: SmallVec::from([1]),
         target: Some(2),
         until,
         wake_on_delete: false,

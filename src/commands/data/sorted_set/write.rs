@@ -262,7 +262,7 @@ fn add_scores(
     args: &Args<'_>,
     first: usize,
     options: AddOptions,
-) -> Result<SmallVec<[f64; 8]>, ErrorReply> {
+) -> Result<SmallVec<f64, 8>, ErrorReply> {
     let words = args.len() - first;
     if words == 0 || words % 2 == 1 {
         return Err(ErrorReply::SYNTAX);

@@ -111,7 +111,7 @@ fn xclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let min_idle = parse_i64(args.get(4))
         .ok_or_else(|| ErrorReply::invalid_min_idle_time("XCLAIM"))?
         .max(0);
-    let ids: SmallVec<[StreamId; 8]> = args
+    let ids: SmallVec<StreamId, 8> = args
         .iter_from(5)
         .map_while(|text| id::strict(text).ok())
         .collect();

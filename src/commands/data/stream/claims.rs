@@ -15,9 +15,9 @@ const BATCH_CLAIMS: usize = 1024;
 /// Consecutive claims that differ only in their IDs.
 struct Batch {
     pending: Pending,
-    owner: SmallVec<[u8; 64]>,
+    owner: SmallVec<u8, 64>,
     last_id: StreamId,
-    ids: SmallVec<[StreamId; 1]>,
+    ids: SmallVec<StreamId, 1>,
 }
 
 /// What happened to the pending entries of one group, collected while the stream is borrowed, and recorded afterwards.
@@ -111,7 +111,7 @@ impl<'a> Claims<'a> {
                 self.end_batch();
                 self.batch = Some(Batch {
                     pending: *pending,
-                    owner: SmallVec::from_slice(group.consumer(owner).name()),
+                    owner: SmallVec::from(group.consumer(owner).name()),
                     last_id: group.last_id,
                     ids: [id].into(),
                 });
@@ -134,7 +134,7 @@ impl<'a> Claims<'a> {
             format_i64(batch.pending.deliveries as i64),
             batch.last_id.text(),
         );
-        let ids: SmallVec<[_; 1]> = batch.ids.iter().map(|id| id.text()).collect();
+        let ids: SmallVec<_, 1> = batch.ids.iter().map(|id| id.text()).collect();
         let head: [&[u8]; 5] = [b"XCLAIM", self.key, self.group, &batch.owner, b"0"];
         let options: [&[u8]; 8] = [
             b"TIME",
@@ -192,7 +192,7 @@ impl<'a> Claims<'a> {
         shard.effects.suppress();
         for effect in &self.effects {
             let args = effect.args(Default::default());
-            let parts: SmallVec<[&[u8]; 16]> = args.iter_from(0).collect();
+            let parts: SmallVec<&[u8], 16> = args.iter_from(0).collect();
             shard.effects.record(self.db, &parts);
         }
     }

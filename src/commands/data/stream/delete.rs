@@ -223,7 +223,7 @@ fn xdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         reply.integer(0);
         return Ok(());
     };
-    let ids: SmallVec<[StreamId; 8]> = args
+    let ids: SmallVec<StreamId, 8> = args
         .iter_from(2)
         .map(id::strict)
         .collect::<Result<_, _>>()?;
@@ -239,7 +239,7 @@ fn xdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 fn options<'a>(
     args: &Args<'a>,
     from: usize,
-) -> Result<(References, SmallVec<[&'a [u8]; 8]>), ErrorReply> {
+) -> Result<(References, SmallVec<&'a [u8], 8>), ErrorReply> {
     let (mut references, mut ids) = (None, SmallVec::new());
     let mut at = from;
     while at < args.len() {
@@ -272,7 +272,7 @@ fn reply_not_there(reply: &mut Reply<'_>, ids: &[&[u8]]) {
     ids.iter().for_each(|_| reply.integer(NOT_THERE));
 }
 
-fn parse_ids(ids: &[&[u8]]) -> Result<SmallVec<[StreamId; 8]>, ErrorReply> {
+fn parse_ids(ids: &[&[u8]]) -> Result<SmallVec<StreamId, 8>, ErrorReply> {
     ids.iter().map(|text| id::strict(text)).collect()
 }
 

@@ -51,7 +51,7 @@ fn xack(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         reply.integer(0);
         return Ok(());
     };
-    let ids: SmallVec<[StreamId; 8]> = args
+    let ids: SmallVec<StreamId, 8> = args
         .iter_from(3)
         .map(id::strict)
         .collect::<Result<_, _>>()?;
@@ -111,7 +111,7 @@ enum Mode {
 /// XNACK's options.
 struct GiveBack {
     mode: Mode,
-    ids: SmallVec<[StreamId; 8]>,
+    ids: SmallVec<StreamId, 8>,
     retry_count: Option<u64>,
     force: bool,
 }

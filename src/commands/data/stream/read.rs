@@ -340,7 +340,7 @@ fn xread(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
         reply.lift_budget();
     }
 
-    let mut after = SmallVec::<[StreamId; 8]>::new();
+    let mut after = SmallVec::<StreamId, 8>::new();
     for nth in options.key_places() {
         let key = args.key(nth);
         let stream = match shards.get(&key) {
@@ -358,7 +358,7 @@ fn xread(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
         });
     }
     // The index of each key that has new entries, and the first ID to read.
-    let mut starts = SmallVec::<[(usize, StreamId); 4]>::new();
+    let mut starts = SmallVec::<(usize, StreamId), 4>::new();
     // A second use of each key, as OBJECT FREQ counts it in Redis too.
     for (nth, after) in options.key_places().zip(&after) {
         let key = args.key(nth);
@@ -432,7 +432,7 @@ fn xreadgroup(
     let options = options(shards, args, true)?;
     let (group, consumer) = options.group.ok_or(ErrorReply::XREADGROUP_NEEDS_GROUP)?;
     // None for new entries, else the consumer's own from there on.
-    let mut after = SmallVec::<[Option<StreamId>; 8]>::new();
+    let mut after = SmallVec::<Option<StreamId>, 8>::new();
     let mut has_news = false;
     for nth in options.key_places() {
         let key = args.key(nth);

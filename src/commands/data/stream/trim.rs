@@ -41,7 +41,7 @@ pub(super) struct Trimmed {
     /// The effect to record instead of the options, if references of groups had to be kept or dropped.
     pub removal: Option<(Removal, Position)>,
     /// The threshold that does the same without `~`, and its place among the arguments.
-    pub threshold: Option<(usize, SmallVec<[u8; 48]>)>,
+    pub threshold: Option<(usize, SmallVec<u8, 48>)>,
 }
 
 /// An ID after which a trim can remove no entry: with ACKED, the last one that all groups have read.
@@ -191,7 +191,7 @@ impl Trim {
     }
 
     /// The threshold that does the same without `~`.
-    fn outcome(&self, stream: &Stream) -> SmallVec<[u8; 48]> {
+    fn outcome(&self, stream: &Stream) -> SmallVec<u8, 48> {
         match self.to {
             TrimTo::Length(_) => format_i64(stream.length() as i64).as_bytes().into(),
             TrimTo::Id(_) => {

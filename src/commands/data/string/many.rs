@@ -106,7 +106,7 @@ fn for_each_key<'a>(
     let mut at = 1;
     while at < args.len() {
         let end = args.len().min(at + AHEAD * step);
-        let keys: SmallVec<[(Key<'a>, Hint); AHEAD]> = (at..end)
+        let keys: SmallVec<(Key<'a>, Hint), AHEAD> = (at..end)
             .step_by(step)
             .map(|at| {
                 let key = args.key(at);
@@ -233,11 +233,11 @@ fn msetex(
             Some(at) => shard.put_until(&args.caller, &key, value, at),
             None => shard.put(&args.caller, &key, value, keeps),
         }
-        let mut effect: SmallVec<[&[u8]; 5]> = SmallVec::new();
-        effect.extend_from_slice(&[b"SET", key.bytes, args.get(value_at)]);
+        let mut effect: SmallVec<&[u8], 5> = SmallVec::new();
+        effect.extend_from_slice_copy(&[b"SET", key.bytes, args.get(value_at)]);
         if let Some(at) = &at_text {
             shard.notify(db, &key, Class::Generic, "expire");
-            effect.extend_from_slice(&[b"PXAT", at]);
+            effect.extend_from_slice_copy(&[b"PXAT", at]);
         } else if keeps {
             effect.push(b"KEEPTTL");
         }

@@ -128,7 +128,7 @@ pub fn client_line(client: &Client, facts: &ConnectionFacts, now_ms: i64) -> Vec
 }
 
 /// The letters of `flags=`, in Redis's order.
-pub(super) fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<[u8; 16]> {
+pub(super) fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<u8, 16> {
     let broken = client
         .watching
         .as_ref()
@@ -152,7 +152,7 @@ pub(super) fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<[u8; 1
         (client.no_touch, 'T'),
     ];
     let set = letters.iter().filter(|(on, _)| *on);
-    let mut set: SmallVec<_> = set.map(|(_, letter)| *letter as u8).collect();
+    let mut set: SmallVec<_, _> = set.map(|(_, letter)| *letter as u8).collect();
     if set.is_empty() {
         set.push(b'N');
     }

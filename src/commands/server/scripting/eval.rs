@@ -140,9 +140,9 @@ pub(super) const FCALL_RO: Command = command(
 /// The keys and the other arguments of a script.
 pub struct Request<'a> {
     /// The keys that the request declares.
-    pub keys: SmallVec<[&'a [u8]; 4]>,
+    pub keys: SmallVec<&'a [u8], 4>,
     /// The rest.
-    pub args: SmallVec<[&'a [u8]; 4]>,
+    pub args: SmallVec<&'a [u8], 4>,
 }
 
 /// Cuts a request into keys and arguments.

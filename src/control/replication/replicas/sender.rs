@@ -81,7 +81,7 @@ impl Sender {
         if self.queue.is_empty() {
             return Ok(0);
         }
-        let slices: SmallVec<[_; 16]> = self
+        let slices: SmallVec<_, 16> = self
             .queue
             .slices()
             .take(IOV_MAX)

@@ -32,7 +32,7 @@ impl Batch {
         let (group, mut inserted) = (self.group.as_deref().expect(HAS_GROUP), Vec::new());
         let (mut bytes, mut share_ticks) = (self.inline.len(), 0);
         // The fragment of each part, with the index of its next reply.
-        let mut fragments = SmallVec::<[(&Fragment, usize); 16]>::new();
+        let mut fragments = SmallVec::<(&Fragment, usize), 16>::new();
         let fragment_of = |part: &Part| {
             let fragment = group.fragments[usize::from(part.fragment)].1.as_deref();
             fragment.expect("the fragment is at home")
@@ -52,7 +52,7 @@ impl Batch {
         let key_ticks = share_ticks
             .checked_div(self.share_keys.len() as u64)
             .unwrap_or(0);
-        let mut shares = SmallVec::<[Option<&[u8]>; 16]>::new();
+        let mut shares = SmallVec::<Option<&[u8]>, 16>::new();
         if self.has_shares() {
             shares.resize(fragments.len(), None);
         }

@@ -79,7 +79,7 @@ impl Block {
 /// Blocks that are sent together.
 #[derive(Debug, Default)]
 pub(super) struct BlockList {
-    pub blocks: SmallVec<[Block; 2]>,
+    pub blocks: SmallVec<Block, 2>,
     /// The sum of their lengths.
     pub len: usize,
 }

@@ -145,7 +145,7 @@ impl Node {
     /// A node with its first entry, whose id becomes the node's: names and values alternate in `fields`.
     pub fn new<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]> + Clone) -> Node {
         let count = fields.len() / 2;
-        let mut items = SmallVec::<[Needle<'_>; 24]>::new();
+        let mut items = SmallVec::<Needle<'_>, 24>::new();
         let int = |number: usize| Needle::from_item(Item::Int(number as i64));
         items.extend([int(1), int(0), int(count)]);
         items.extend(fields.clone().step_by(2).map(Needle::new));
@@ -278,7 +278,7 @@ impl Node {
                 .all(|name| self.pack.read(&mut at).is(name))
         };
         let int = |number: i64| Needle::from_item(Item::Int(number));
-        let mut items = SmallVec::<[Needle<'_>; 24]>::new();
+        let mut items = SmallVec::<Needle<'_>, 24>::new();
         items.extend([
             int(if same { SAME_FIELDS } else { 0 }),
             int(id.ms.wrapping_sub(own.ms) as i64),

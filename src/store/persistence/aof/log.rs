@@ -301,7 +301,7 @@ impl LogFile {
     fn write_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<u64> {
         let end = length + length_of(pieces) as u64;
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
-        let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
+        let mut pieces: SmallVec<IoSlice<'_>, 3> = pieces.map(IoSlice::new).collect();
         let mut rest = &mut pieces[..];
         while !rest.is_empty() {
             let error = match self.file().append_pieces(rest) {
@@ -459,8 +459,8 @@ pub struct Log {
 
 /// Lines before and after some commands, and the unsealed bytes after them.
 struct Frame {
-    before: SmallVec<[u8; 48]>,
-    behind: SmallVec<[u8; 48]>,
+    before: SmallVec<u8, 48>,
+    behind: SmallVec<u8, 48>,
     recorded: Option<Recorded>,
     unsealed: Unsealed,
     moment_us: u64,
@@ -587,9 +587,9 @@ impl Log {
         };
         let mut before = SmallVec::new();
         let mut line = |mark: &[u8], number: &[u8]| {
-            before.extend_from_slice(mark);
-            before.extend_from_slice(number);
-            before.extend_from_slice(b"\r\n");
+            before.extend_from_slice_copy(mark);
+            before.extend_from_slice_copy(number);
+            before.extend_from_slice_copy(b"\r\n");
         };
         let mut stamp = self.stamp;
         if self.is_dated && !bytes.is_empty() {
@@ -617,14 +617,14 @@ impl Log {
         let recorded = offsets.map(|offsets| {
             offsets.annotate(
                 bytes.len(),
-                |it| before.extend_from_slice(it),
-                |it| behind.extend_from_slice(it),
+                |it| before.extend_from_slice_copy(it),
+                |it| behind.extend_from_slice_copy(it),
             )
         });
         let (mut number, mut ticket) = (self.number, None);
         if let Some(numbering) = self.file.numbering.as_ref().filter(|_| is_numbered) {
             let length = (bytes.len() + behind.len()) as u64;
-            let begun = numbering.begin(number, length, |it| before.extend_from_slice(it));
+            let begun = numbering.begin(number, length, |it| before.extend_from_slice_copy(it));
             number = Some(begun.0);
             ticket = Some(begun.1);
             self.seals |= length >= SEALED_BYTES_MIN;
@@ -638,7 +638,7 @@ impl Log {
         if (self.seals || is_due) && unsealed.length() > 0 {
             let mut seal = Vec::new();
             unsealed.seal(&mut seal);
-            behind.extend_from_slice(&seal);
+            behind.extend_from_slice_copy(&seal);
         }
         Frame {
             before,

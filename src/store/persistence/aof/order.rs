@@ -46,7 +46,7 @@ pub(super) struct AppendHeader {
     /// The length of the commands. Zero in the first header of a file, which has the last number of the earlier files.
     pub bytes: u64,
     /// Earlier appends on which this one does not depend.
-    pub in_flight: SmallVec<[u64; 4]>,
+    pub in_flight: SmallVec<u64, 4>,
 }
 
 impl AppendHeader {
@@ -136,7 +136,7 @@ impl Numbering {
             entry.load(SeqCst) == 0 && entry.compare_exchange(0, number, SeqCst, SeqCst).is_ok()
         };
         let ticket = Ticket(entries.iter().position(claim));
-        let in_flight: SmallVec<[u64; 4]> = entries
+        let in_flight: SmallVec<u64, 4> = entries
             .iter()
             .map(|it| it.load(SeqCst))
             .filter(|it| (1..number).contains(it))

@@ -136,7 +136,7 @@ struct Search {
 impl Search {
     fn parse(args: &Args<'_>) -> Result<Search, ErrorReply> {
         let mut search = Search::default();
-        let mut predicates = SmallVec::<[(Kind, &[u8]); 4]>::new();
+        let mut predicates = SmallVec::<(Kind, &[u8]), 4>::new();
         let mut positions = 4..args.len();
         while let Some(at) = positions.next() {
             let mut operand = || positions.next().ok_or(ErrorReply::SYNTAX);

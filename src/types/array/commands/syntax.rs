@@ -21,7 +21,7 @@ pub(super) const READS: &[KeySpec] = &[KeySpec::one(1, Access::RO.and(Access::AC
 pub(super) const UPDATES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::UPDATE))];
 pub(super) const DELETES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::DELETE))];
 
-pub(super) type Indexes = smallvec::SmallVec<[u64; 16]>;
+pub(super) type Indexes = smallvec::SmallVec<u64, 16>;
 
 #[inline]
 pub(super) fn parse_index(text: &[u8]) -> Result<u64, ErrorReply> {

@@ -21,7 +21,7 @@ const ELEMENTS_PER_SAMPLE: usize = 16;
 
 #[derive(Clone, Default)]
 pub(super) struct Directory {
-    blocks: SmallVec<[Block; 1]>,
+    blocks: SmallVec<Block, 1>,
     elements: usize,
     slices: usize,
 }

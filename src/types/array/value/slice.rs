@@ -24,7 +24,7 @@ const OFFSETS_PER_CELL: usize = 5;
 /// The most elements of a sparse slice. An insertion rewrites all of them.
 const SPARSE_MAX: usize = 32;
 
-type Entries = SmallVec<[(usize, Element); SPARSE_MAX]>;
+type Entries = SmallVec<(usize, Element), SPARSE_MAX>;
 
 #[derive(Clone)]
 pub(super) struct Slice {

@@ -160,7 +160,7 @@ fn insert(
     index: Option<i64>,
     event: &'static str,
 ) -> Handled {
-    let mut values = SmallVec::<[Parsed; 2]>::new();
+    let mut values = SmallVec::<Parsed, 2>::new();
     for at in 3 + usize::from(index.is_some())..args.len() {
         values.push(Parsed::new(text(args, at)?)?);
     }

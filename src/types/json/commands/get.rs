@@ -90,7 +90,7 @@ pub(super) const RESP: Command = Command {
 
 /// The arguments of JSON.GET.
 struct GetOptions<'a> {
-    paths: SmallVec<[&'a str; 2]>,
+    paths: SmallVec<&'a str, 2>,
     style: Style<'a>,
     format: Format,
 }

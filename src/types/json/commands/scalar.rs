@@ -138,15 +138,15 @@ fn calculate(
     })
 }
 
-fn array_text(numbers: &[Option<Number>]) -> SmallVec<[u8; 32]> {
-    let mut text = SmallVec::from_slice(b"[");
+fn array_text(numbers: &[Option<Number>]) -> SmallVec<u8, 32> {
+    let mut text = SmallVec::from(b"[");
     for (index, number) in numbers.iter().enumerate() {
         if index > 0 {
             text.push(b',');
         }
         match number {
-            Some(number) => number.with_text(|number| text.extend_from_slice(number)),
-            None => text.extend_from_slice(b"null"),
+            Some(number) => number.with_text(|number| text.extend_from_slice_copy(number)),
+            None => text.extend_from_slice_copy(b"null"),
         }
     }
     text.push(b']');

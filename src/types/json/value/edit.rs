@@ -97,7 +97,7 @@ impl Changes {
 /// An edit as the replacement of a range of text.
 pub(super) struct Patch {
     pub range: Range<usize>,
-    pub replacement: SmallVec<[u8; 64]>,
+    pub replacement: SmallVec<u8, 64>,
 }
 
 impl Patch {
@@ -124,7 +124,7 @@ impl Patch {
     fn of(range: Range<usize>, parts: &[&[u8]]) -> Patch {
         let mut replacement = SmallVec::new();
         for part in parts {
-            replacement.extend_from_slice(part);
+            replacement.extend_from_slice_copy(part);
         }
         Patch { range, replacement }
     }
@@ -163,7 +163,7 @@ impl Patch {
             if std::mem::replace(&mut needs_comma, true) {
                 patch.replacement.push(b',');
             }
-            patch.replacement.extend_from_slice(value);
+            patch.replacement.extend_from_slice_copy(value);
         }
         if needs_comma && has_following {
             patch.replacement.push(b',');

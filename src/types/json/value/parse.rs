@@ -92,7 +92,7 @@ struct Canonicalizer<'o> {
     out: &'o mut Vec<u8>,
     precision: Option<Precision>,
     /// The hashes of the names of all open objects.
-    names: SmallVec<[u64; 64]>,
+    names: SmallVec<u64, 64>,
 }
 
 impl Canonicalizer<'_> {

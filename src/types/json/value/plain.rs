@@ -39,7 +39,7 @@ struct Copier<'a> {
     copied: usize,
     depth_max: usize,
     /// The fingerprints of the names of all open objects.
-    names: SmallVec<[u64; 64]>,
+    names: SmallVec<u64, 64>,
 }
 
 impl Copier<'_> {

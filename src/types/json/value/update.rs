@@ -64,7 +64,7 @@ pub enum Condition {
 /// The result for each match of a path; `None` where the value has another type than the operation needs.
 pub struct Outcomes<T> {
     /// In the order of the matches.
-    pub results: SmallVec<[Option<T>; 1]>,
+    pub results: SmallVec<Option<T>, 1>,
     last: Option<usize>,
 }
 
@@ -94,7 +94,7 @@ pub struct Updated<T> {
 
 /// Where JSON.SET or JSON.MERGE writes.
 struct Targets {
-    locations: SmallVec<[Location; 1]>,
+    locations: SmallVec<Location, 1>,
     /// The escaped name of a new member, in which case the locations are those of its parents.
     new_name: Option<Vec<u8>>,
 }
@@ -243,7 +243,7 @@ fn trails_of(
 
 /// Removes duplicates, and locations within others.
 #[inline]
-fn keep_outermost(locations: &mut SmallVec<[Location; 1]>) {
+fn keep_outermost(locations: &mut SmallVec<Location, 1>) {
     if locations.len() > 1 {
         locations.sort_unstable();
         locations.dedup_by(|inner, outer| inner.starts_with(outer));
@@ -270,7 +270,7 @@ fn write_without_nulls(patch: Json<'_>, out: &mut Vec<u8>) {
 /// The matches of a path that have the type which an operation needs, each with its index among all matches.
 struct Selection {
     matches: usize,
-    typed: SmallVec<[(usize, Location); 1]>,
+    typed: SmallVec<(usize, Location), 1>,
 }
 
 impl Selection {
@@ -471,7 +471,7 @@ impl Editor<'_> {
         let (mut matches, mut typed) = (0, SmallVec::new());
         path.visit(self.document.root(), &mut self.budget, |value, location| {
             if has_type(value) {
-                typed.push((matches, Location::from_slice(location)));
+                typed.push((matches, Location::from(location)));
             }
             matches += 1;
         })?;
@@ -609,7 +609,7 @@ impl Editor<'_> {
             None => self.select(path, |value| value.is_array())?,
         };
         let depth = 1 + values.iter().map(|value| value.depth).max().unwrap_or(0);
-        let values: SmallVec<[&[u8]; 4]> = values.iter().map(|value| &value.text[..]).collect();
+        let values: SmallVec<&[u8], 4> = values.iter().map(|value| &value.text[..]).collect();
         let bytes = values.iter().map(|value| value.len() + 1).sum();
         let added = check_copies(arrays.locations(), depth, bytes, &mut self.budget)?;
         self.check_growth(added)?;

@@ -8,7 +8,7 @@
 //!   for each sub-filter: u64 bytes | u64 bits | u64 items | f64 error rate | f64 bits per item | u32 hashes | u64 capacity | u8 log2
 //! ```
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::array::{Array, TooLarge};
 use super::container::{HeaderReader, Sketch, State, relocate_spilled};
@@ -43,7 +43,7 @@ pub struct BloomState {
     /// The factor between the capacities of consecutive sub-filters.
     pub expansion: u32,
     /// The sub-filters, oldest first.
-    pub filters: SmallVec<[SubFilter; 1]>,
+    pub filters: SmallVec<SubFilter, 1>,
 }
 
 /// The parameters and the counter of a sub-filter.
@@ -197,7 +197,7 @@ impl Bloom {
             items: 0,
             options,
             expansion,
-            filters: smallvec![filter],
+            filters: SmallVec::from([filter]),
         };
         Sketch::zeroed(state, &[filter.bits / 8])
     }

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::array::{Array, TooLarge};
 use slotwise_foundation::base::budget::Budget;
@@ -51,7 +51,7 @@ pub trait State: Clone + Send + 'static {
 pub struct Sketch<S> {
     pub(super) state: S,
     /// Most values have one array, which is then reached without another cache miss.
-    pub(super) arrays: SmallVec<[Array; 1]>,
+    pub(super) arrays: SmallVec<Array, 1>,
     walk: Option<Box<Walk<S>>>,
 }
 
@@ -354,9 +354,9 @@ fn prefetch_range(start: *const u8, len: usize) {
 }
 
 /// Offers the buffer of a small vector, if it is on the heap.
-pub(super) fn relocate_spilled<T>(vec: &mut SmallVec<[T; 1]>, relocator: &mut Relocator) {
+pub(super) fn relocate_spilled<T>(vec: &mut SmallVec<T, 1>, relocator: &mut Relocator) {
     if vec.spilled() {
-        let mut buffer = std::mem::replace(vec, smallvec![]).into_vec();
+        let mut buffer = std::mem::replace(vec, SmallVec::new()).into_vec();
         relocator.vec(&mut buffer);
         *vec = SmallVec::from_vec(buffer);
     }

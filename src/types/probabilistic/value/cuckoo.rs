@@ -218,7 +218,7 @@ impl Cuckoo {
     /// Makes room in the newest sub-filter by moving fingerprints to their other buckets. If that fails, the moves are undone.
     fn insert_by_eviction(&mut self, mut probe: Probe) -> bool {
         let filter = self.arrays.len() - 1;
-        let mut evicted = SmallVec::<[(usize, u8); 32]>::new();
+        let mut evicted = SmallVec::<(usize, u8), 32>::new();
         let victims = (0..usize::from(self.state.bucket_size)).cycle();
         for victim in victims.take(self.state.max_iterations.into()) {
             if evicted.len() == UNCHECKED_EVICTIONS && self.is_enclosed(filter, probe) {

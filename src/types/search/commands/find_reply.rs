@@ -147,7 +147,7 @@ impl Layout {
         }
         row.fields.reserve(256);
         let reply = &mut Reply::new(&mut row.fields, self.is_resp3);
-        let mut written = SmallVec::<[&[u8]; 8]>::new();
+        let mut written = SmallVec::<&[u8], 8>::new();
         for (name, column) in &self.columns {
             check(reply.buffer().len())?;
             if self.write_column(name, column, hit, &document, reply)? {

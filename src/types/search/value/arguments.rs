@@ -39,7 +39,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// Takes the next argument in upper case.
-    pub fn keyword(&mut self) -> Option<SmallVec<[u8; KEYWORD_LIMIT]>> {
+    pub fn keyword(&mut self) -> Option<SmallVec<u8, KEYWORD_LIMIT>> {
         self.option = self.args.opt(self.at)?;
         self.at += 1;
         Some(

@@ -80,7 +80,7 @@ impl Layers {
         self.record(node, level).get(COUNT) as usize
     }
 
-    pub fn links(&self, node: u32, level: usize) -> SmallVec<[u32; 64]> {
+    pub fn links(&self, node: u32, level: usize) -> SmallVec<u32, 64> {
         let record = self.record(node, level);
         (0..record.get(COUNT) as usize)
             .map(|link| record.get(LINKS + link))

@@ -127,7 +127,7 @@ impl<'l, 's> Lookups<'l, 's> {
             let keyspace = &shards.at(&key).keyspace;
             Some((keyspace, keyspace.hint(self.caller.db, key.slot, key.hash)))
         });
-        Keyspace::prefetch(hints.collect::<SmallVec<[_; PREFETCHED]>>().into_iter());
+        Keyspace::prefetch(hints.collect::<SmallVec<_, PREFETCHED>>().into_iter());
     }
 
     /// Calls `use_value` with what a pattern finds for an element.

@@ -213,7 +213,7 @@ impl Committer {
     /// Removes the first `count` items, and moves the watermark past them.
     fn complete(&mut self, count: usize) {
         let (journal, watermark) = (&self.status.log.journal, self.items[count - 1].0);
-        let mut cores = SmallVec::<[usize; 16]>::new();
+        let mut cores = SmallVec::<usize, 16>::new();
         for (_, item) in self.items.drain(..count) {
             let bytes = item.memory();
             if let Item::Close(_, result) = &item {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::select::{Evaluator, MATCH_UNITS};
 use super::syntax::{Filter, Function, Operand, Operator, Segment};
@@ -22,7 +22,7 @@ enum Value<'a> {
 /// The values of an operand.
 #[derive(Default)]
 pub(super) struct Values<'a> {
-    items: SmallVec<[Value<'a>; 2]>,
+    items: SmallVec<Value<'a>, 2>,
     /// They are the result of `keys` or `append`, and count as one array where an array is needed.
     is_list: bool,
 }
@@ -39,7 +39,7 @@ impl Value<'_> {
 impl<'a> Values<'a> {
     fn one(value: Value<'a>) -> Self {
         Values {
-            items: smallvec![value],
+            items: SmallVec::from([value]),
             is_list: false,
         }
     }

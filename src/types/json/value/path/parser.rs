@@ -151,7 +151,7 @@ impl<'a> Parser<'a> {
             return Some(Segment::Wildcard);
         }
         let name = self.take_while(is_name_byte);
-        (!name.is_empty()).then(|| Segment::Name(Name::from_slice(name)))
+        (!name.is_empty()).then(|| Segment::Name(Name::from(name)))
     }
 
     fn brackets(&mut self) -> Result<Segment, JsonError> {

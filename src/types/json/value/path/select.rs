@@ -1,6 +1,6 @@
 //! Evaluates a path, depth first. Every visit is charged to the request's budget.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::pattern::Patterns;
 use super::syntax::{Path, Segment};
@@ -16,10 +16,10 @@ const RECURSION_MAX: usize = 512;
 pub(super) const MATCH_UNITS: usize = 8;
 
 /// The values that a path matches, in order. A value can occur more than once.
-pub type Matches<'a> = SmallVec<[Json<'a>; 2]>;
+pub type Matches<'a> = SmallVec<Json<'a>, 2>;
 
 /// The position of a value: for each level, which child it is in.
-pub(crate) type Location = SmallVec<[u32; 6]>;
+pub(crate) type Location = SmallVec<u32, 6>;
 
 impl Path {
     /// The values that the path matches.
@@ -30,7 +30,7 @@ impl Path {
         budget: &mut Budget,
     ) -> Result<Matches<'a>, JsonError> {
         if self.is_root() {
-            return Ok(smallvec![root]);
+            return Ok(SmallVec::from([root]));
         }
         let mut matches = Matches::new();
         self.visit(root, budget, |value, _| matches.push(value))?;
@@ -52,7 +52,7 @@ impl Path {
         &self,
         root: Json<'_>,
         budget: &mut Budget,
-    ) -> Result<SmallVec<[Location; 1]>, JsonError> {
+    ) -> Result<SmallVec<Location, 1>, JsonError> {
         locate(&self.segments, root, budget)
     }
 
@@ -61,7 +61,7 @@ impl Path {
         &self,
         root: Json<'_>,
         budget: &mut Budget,
-    ) -> Result<SmallVec<[Location; 1]>, JsonError> {
+    ) -> Result<SmallVec<Location, 1>, JsonError> {
         let parents = self.segments.len().saturating_sub(1);
         locate(&self.segments[..parents], root, budget)
     }
@@ -71,10 +71,10 @@ fn locate(
     segments: &[Segment],
     root: Json<'_>,
     budget: &mut Budget,
-) -> Result<SmallVec<[Location; 1]>, JsonError> {
+) -> Result<SmallVec<Location, 1>, JsonError> {
     let mut locations = SmallVec::new();
     Evaluator::new(root, budget).follow(segments, root, &mut |_, location| {
-        locations.push(Location::from_slice(location));
+        locations.push(Location::from(location));
     })?;
     Ok(locations)
 }

@@ -12,7 +12,7 @@ pub struct Path {
 }
 
 /// A name with canonical escapes.
-pub(super) type Name = SmallVec<[u8; 24]>;
+pub(super) type Name = SmallVec<u8, 24>;
 
 #[derive(Clone, Debug)]
 pub(super) enum Segment {
@@ -21,7 +21,7 @@ pub(super) enum Segment {
     /// `['a','b']`.
     Names(Vec<Name>),
     /// `[0]` or `[0,-1]`.
-    Indexes(SmallVec<[i64; 2]>),
+    Indexes(SmallVec<i64, 2>),
     /// `[start:end:step]`.
     Slice { start: i64, end: i64, step: usize },
     /// `.*` or `[*]`.

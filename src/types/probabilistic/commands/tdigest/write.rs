@@ -149,7 +149,7 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
     // A replica compresses when its primary has, not when its own clients read.
     let is_replaying = shard.replaying;
     let compressed = sketch::update(shard, args, |digest: &mut TDigest| {
-        let values: SmallVec<[f64; 8]> = args.iter_from(2).map(parse).collect::<Result<_, _>>()?;
+        let values: SmallVec<f64, 8> = args.iter_from(2).map(parse).collect::<Result<_, _>>()?;
         let compresses = digest.was_read() && !is_replaying;
         digest.add(&values, compresses)?;
         digest.set_replayed(is_replaying);

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 const PARTS_MAX: usize = 2100;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct ExactSum(SmallVec<[f64; 2]>);
+pub(super) struct ExactSum(SmallVec<f64, 2>);
 
 wire_struct!(ExactSum { 0 } if |it| it.0.len() <= PARTS_MAX);
 
@@ -24,7 +24,7 @@ fn two_sum(a: f64, b: f64) -> (f64, f64) {
 
 impl ExactSum {
     pub fn add(&mut self, mut carry: f64) {
-        self.0.retain(|part| {
+        self.0.retain_mut(|part| {
             (carry, *part) = two_sum(carry, *part);
             *part != 0.0
         });

@@ -137,7 +137,7 @@ impl Fusion {
             }
         }
         let mut position = encoded(&Value::Number(-scores[2].unwrap_or(0.0)));
-        position.extend_from_slice(&key);
+        position.extend_from_slice_copy(&key);
         self.stage
             .add(Row { position, values }, None)
             .map(|()| None)

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use crate::value::Value;
 
 /// Bytes whose lexicographic order is the order of rows or values.
-pub(super) type Position = SmallVec<[u8; 32]>;
+pub(super) type Position = SmallVec<u8, 32>;
 
 /// Greater than every other tag, inverted or not: null comes last in both directions.
 const NULL_TAG: u8 = u8::MAX;
@@ -38,15 +38,15 @@ impl Row {
                 position[start..].iter_mut().for_each(|byte| *byte = !*byte);
             }
         }
-        position.extend_from_slice(&self.position);
+        position.extend_from_slice_copy(&self.position);
         position
     }
 }
 
 /// Shorter keys come first, so `doc:9` precedes `doc:10`.
 pub(super) fn key_position(key: &[u8]) -> Position {
-    let mut position = Position::from_slice(&(key.len() as u32).to_be_bytes());
-    position.extend_from_slice(key);
+    let mut position = Position::from(&(key.len() as u32).to_be_bytes());
+    position.extend_from_slice_copy(key);
     position
 }
 
@@ -68,7 +68,7 @@ pub(super) fn encode(value: &Value, out: &mut Position) {
                 (number + 0.0).to_bits()
             };
             out.push(1);
-            out.extend_from_slice(
+            out.extend_from_slice_copy(
                 &if bits >> 63 == 1 {
                     !bits
                 } else {
@@ -80,12 +80,12 @@ pub(super) fn encode(value: &Value, out: &mut Position) {
         Value::Text(text) => {
             out.push(2);
             for piece in text.split_inclusive(|byte| *byte == 0) {
-                out.extend_from_slice(piece);
+                out.extend_from_slice_copy(piece);
                 if piece.ends_with(&[0]) {
                     out.push(1);
                 }
             }
-            out.extend_from_slice(&[0, 0]);
+            out.extend_from_slice_copy(&[0, 0]);
         }
         Value::List(items) | Value::Map(items) => {
             out.push(3);

@@ -131,7 +131,7 @@ impl Reducer {
             Function::EstimateDistinct => {
                 let hash = hash64(&encoded(value), 0);
                 keep(
-                    Position::from_slice(&hash.to_be_bytes()),
+                    Position::from(&hash.to_be_bytes()),
                     Value::Number(hash as f64 / u64::MAX as f64),
                 )?;
             }
@@ -144,7 +144,7 @@ impl Reducer {
             }
             Function::Sample { seed, .. } => {
                 keep(
-                    Position::from_slice(&hash64(&row.position, *seed).to_be_bytes()),
+                    Position::from(&hash64(&row.position, *seed).to_be_bytes()),
                     value.clone(),
                 )?;
             }

@@ -420,7 +420,7 @@ impl Partial {
             [] => &[Value::Null],
             elements => elements,
         };
-        let lists: SmallVec<[&[Value]; 4]> = grouping.keys.iter().map(elements).collect();
+        let lists: SmallVec<&[Value], 4> = grouping.keys.iter().map(elements).collect();
         let combinations = lists
             .iter()
             .map(|list| list.len())
@@ -444,7 +444,7 @@ impl Partial {
         }
         for mut combination in 0..combinations {
             let mut position = Position::new();
-            let mut key = SmallVec::<[&Value; 4]>::new();
+            let mut key = SmallVec::<&Value, 4>::new();
             for list in &lists {
                 let element = &list[combination % list.len()];
                 combination /= list.len();

@@ -445,7 +445,7 @@ fn make_hit(batch: &Batch<'_>, id: DocId, text: Option<&[u8]>, selection: &Selec
         .flatten();
     Hit {
         id,
-        key: SmallVec::from_slice(batch.key(id)),
+        key: SmallVec::from(batch.key(id)),
         score: batch.score(id),
         sort_value,
         distances,

@@ -93,7 +93,7 @@ pub struct Hit {
     /// The document's ID in its shard, valid while it is loaded.
     pub id: DocId,
     /// Its key.
-    pub key: SmallVec<[u8; 24]>,
+    pub key: SmallVec<u8, 24>,
     /// Its score, or 0 if scores are not needed.
     pub score: f64,
     /// Its value for SORTBY.
@@ -155,7 +155,7 @@ impl Hit {
     /// A copy with all that ranking and loading need.
     pub fn without_explanation(&self) -> Hit {
         Hit {
-            key: SmallVec::from_slice(&self.key),
+            key: SmallVec::from(&self.key[..]),
             sort_value: self.sort_value.clone(),
             distances: self.distances.clone(),
             explanation: None,

@@ -192,8 +192,8 @@ impl Evaluation<'_> {
         Ok(result)
     }
 
-    fn values(&mut self, arguments: &[Node]) -> Result<SmallVec<[Value; 4]>, ErrorReply> {
-        let mut values = SmallVec::<[Value; 4]>::new();
+    fn values(&mut self, arguments: &[Node]) -> Result<SmallVec<Value, 4>, ErrorReply> {
+        let mut values = SmallVec::<Value, 4>::new();
         for argument in arguments {
             values.push(self.value(argument)?);
         }

@@ -195,8 +195,8 @@ impl<T: Copy + PartialEq> MultiColumn<T> {
     }
 
     /// Stores `values` and returns the previous ones, or `None` if they are the same.
-    pub fn replace(&mut self, id: u32, values: &[T]) -> Option<SmallVec<[T; 4]>> {
-        let old: SmallVec<[T; 4]> = self.iter(id).collect();
+    pub fn replace(&mut self, id: u32, values: &[T]) -> Option<SmallVec<T, 4>> {
+        let old: SmallVec<T, 4> = self.iter(id).collect();
         if old[..] == *values {
             return None;
         }
@@ -225,9 +225,9 @@ impl<T: Copy + PartialEq> MultiColumn<T> {
 }
 
 /// The bytes that a small vector has allocated.
-pub fn spilled_bytes<A: smallvec::Array>(items: &SmallVec<A>) -> usize {
+pub fn spilled_bytes<T, const N: usize>(items: &SmallVec<T, N>) -> usize {
     if items.spilled() {
-        items.capacity() * size_of::<A::Item>()
+        items.capacity() * size_of::<T>()
     } else {
         0
     }

@@ -66,7 +66,7 @@ impl Documents {
         let id = self.keys.insert(key);
         let (live, first) = (self.live.get_mut(id / 64), self.first_keys.get_mut(id / 64));
         if *live == 0 || compare_keys(key, first).is_lt() {
-            *first = Name::from_slice(key);
+            *first = Name::from(key);
         }
         *live |= 1 << (id % 64);
         id
@@ -83,7 +83,7 @@ impl Documents {
         *live &= !(1 << (id % 64));
         if first[..] == *self.keys.name(id) {
             let others = ones(*live).map(|bit| self.keys.name(id / 64 * 64 + bit as DocId));
-            *first = Name::from_slice(others.min_by(|a, b| compare_keys(a, b)).unwrap_or_default());
+            *first = Name::from(others.min_by(|a, b| compare_keys(a, b)).unwrap_or_default());
         }
         self.keys.remove(id);
     }

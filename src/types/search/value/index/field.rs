@@ -208,7 +208,7 @@ impl Store {
         match self {
             Store::Text => {}
             Store::Tag { dictionary, tags } => {
-                let mut new: SmallVec<[TermId; 4]> = values
+                let mut new: SmallVec<TermId, 4> = values
                     .tags
                     .iter()
                     .map(|tag| dictionary.intern(tag))

@@ -8,7 +8,7 @@ use slotwise_foundation::base::bytes::equal;
 use slotwise_foundation::base::hash::hash;
 use slotwise_foundation::structures::table::{Element, Table, prefetch_all};
 
-pub type Name = SmallVec<[u8; 16]>;
+pub type Name = SmallVec<u8, 16>;
 
 /// A name's 32-bit hash in the high half, and its ID in the low half.
 struct Handle(u64);
@@ -65,8 +65,7 @@ impl<T: Clone + Default> Interner<T> {
 
     /// Prefetches the entries of several names, so that their cache misses overlap.
     pub fn prefetch_names(&self, names: &[Name]) {
-        let handles: SmallVec<[Handle; 32]> =
-            names.iter().map(|name| Handle::new(name, 0)).collect();
+        let handles: SmallVec<Handle, 32> = names.iter().map(|name| Handle::new(name, 0)).collect();
         handles
             .iter()
             .for_each(|wanted| self.table.prefetch_bucket(wanted.hash()));
@@ -107,7 +106,7 @@ impl<T: Clone + Default> Interner<T> {
         }
         let handle = Handle::new(name, id);
         self.table.insert(handle.hash(), handle);
-        let name = Name::from_slice(name);
+        let name = Name::from(name);
         self.name_bytes += spilled_bytes(&name);
         self.entries.insert(id, (name, T::default()));
         id

@@ -23,7 +23,7 @@ pub struct Entry {
 struct Block {
     last: DocId,
     /// Never empty.
-    entries: SmallVec<[Entry; 4]>,
+    entries: SmallVec<Entry, 4>,
 }
 
 impl Block {
@@ -68,7 +68,7 @@ impl Block {
 /// Methods that allocate or free adjust their argument `bytes`.
 #[derive(Clone, Default)]
 pub struct Postings {
-    blocks: SmallVec<[Block; 1]>,
+    blocks: SmallVec<Block, 1>,
     len: u32,
 }
 
@@ -154,7 +154,7 @@ impl Postings {
             }
             let upper = Block {
                 last: block.last,
-                entries: SmallVec::from_slice(&block.entries[BLOCK_MAX / 2..]),
+                entries: SmallVec::from(&block.entries[BLOCK_MAX / 2..]),
             };
             block.entries.truncate(BLOCK_MAX / 2);
             shrink(&mut block.entries, bytes);
@@ -251,7 +251,7 @@ impl Postings {
     }
 }
 
-fn shrink<A: smallvec::Array>(items: &mut SmallVec<A>, bytes: &mut usize) {
+fn shrink<T, const N: usize>(items: &mut SmallVec<T, N>, bytes: &mut usize) {
     if items.len() <= items.capacity() / 2 {
         *bytes -= spilled_bytes(items);
         items.shrink_to_fit();

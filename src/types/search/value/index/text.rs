@@ -165,7 +165,7 @@ impl TextIndex {
         }
         let (mut tokenizer, mut batch, mut words) = (
             Tokenizer::new(value, language, &schema.synonyms),
-            SmallVec::<[Name; BATCH]>::new(),
+            SmallVec::<Name, BATCH>::new(),
             0,
         );
         loop {
@@ -173,7 +173,7 @@ impl TextIndex {
                 && let Some((word, _)) = tokenizer.next_word()
             {
                 if !self.stop_words.contains(word) {
-                    batch.push(Name::from_slice(word));
+                    batch.push(Name::from(word));
                 }
             }
             if batch.is_empty() {
@@ -227,8 +227,8 @@ impl TextIndex {
         match *cached {
             CachedStem::None => None,
             CachedStem::Some { kept, last } => {
-                let mut stem = SmallVec::<[u8; 32]>::from_slice(&[Derived::Stem as u8]);
-                stem.extend_from_slice(&word[..kept.into()]);
+                let mut stem = SmallVec::<u8, 32>::from(&[Derived::Stem as u8]);
+                stem.extend_from_slice_copy(&word[..kept.into()]);
                 stem.push(last);
                 Some(self.dictionary.intern(&stem))
             }

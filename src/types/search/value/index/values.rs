@@ -17,9 +17,9 @@ use slotwise_vector::{Algorithm, ElementType, HnswOptions, Space};
 pub struct Values {
     pub present: bool,
     pub sort_text: Option<Box<[u8]>>,
-    pub tags: SmallVec<[Name; 2]>,
+    pub tags: SmallVec<Name, 2>,
     /// Encoded numbers or geohashes.
-    pub codes: SmallVec<[u64; 2]>,
+    pub codes: SmallVec<u64, 2>,
     pub shape: Option<Box<Shape>>,
     pub vectors: Vec<u8>,
 }
@@ -58,7 +58,7 @@ impl Values {
                     };
                     if !field.options.no_index && (!tag.is_empty() || field.options.index_empty) {
                         self.tags.push(if case_sensitive {
-                            Name::from_slice(tag)
+                            Name::from(tag)
                         } else {
                             fold(tag).into()
                         });

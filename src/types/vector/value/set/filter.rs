@@ -266,7 +266,7 @@ impl Filter {
             .iter()
             .map(|name| attributes::field(attributes, name))
             .collect::<Option<_>>()?;
-        let mut stack = SmallVec::<[Cow<'_, Value<'_>>; 8]>::new();
+        let mut stack = SmallVec::<Cow<'_, Value<'_>>, 8>::new();
         for instruction in &self.program {
             let value = match instruction {
                 Instruction::Constant(value) => Cow::Borrowed(value),
