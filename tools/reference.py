@@ -89,7 +89,7 @@ def with_long_commands(page: str) -> str:
             is_subcommand = found[1].upper().endswith(f"_{name}")
             groups[group].append(found[1].upper().replace("_", " ") if is_subcommand else name)
     names = {**HEADINGS, "timeseries": "Time series"}
-    rows = sorted([names.get(group, group.replace("_", " ").capitalize()), ", ".join(sorted(found))] for group, found in groups.items())
+    rows = sorted([names.get(group, group.replace("_", " ").capitalize()), ", ".join(sorted(set(found)))] for group, found in groups.items())
     return re.sub(r"(?<=Do not edit this table. -->\n\n)(\|.*\n)+", table(["Group", "Commands"], rows) + "\n", page)
 
 

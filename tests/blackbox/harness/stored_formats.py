@@ -103,9 +103,9 @@ def written_formats():
         }
 
 
-def source(folder):
-    """The Rust code of a folder, without tests and comments."""
-    files = (path for path in sorted((ROOT / folder).rglob("*.rs")) if not re.search("test|simulation", str(path.relative_to(ROOT))))
+def source(folder, without="test|simulation"):
+    """The Rust code of a folder, without comments, tests, and the files whose paths match a pattern."""
+    files = (path for path in sorted((ROOT / folder).rglob("*.rs")) if not re.search(without, str(path.relative_to(ROOT))))
     return "".join(re.sub(r"^ *//.*\n|(?s:^#\[cfg\(test\)\]\nmod \w+ \{.*)", "", path.read_text(), flags=re.M) for path in files)
 
 
@@ -115,7 +115,7 @@ def declared_formats():
         "names": sorted(set(re.findall(r'"(slotwise-[a-z-]+[ -]\d+)', source("src"), re.I))),
         "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/recovery/backup/index.rs").read_text())[1],
     }
-    recovery = source("src/recovery")
+    recovery = source("src/recovery", without="test|backup/")
     types = dict(re.findall(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?;|\{.*?\n\})", source("src/cluster") + recovery, re.S))
     stored = ["DurableState", "Command"]  # an entry of the Raft log holds an encoded Command
     stored += [name for name in types if f"struct {name} " in recovery]
