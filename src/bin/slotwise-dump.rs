@@ -1,6 +1,6 @@
 //! `slotwise-dump`: backs up and restores servers; inspects, converts and repairs persistence files.
 //!
-//! All the work is the library's (`backup/`, `recovery/`); this is its command line.
+//! The recovery crate does all the work; this is its command line.
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufWriter, ErrorKind, IsTerminal, Write};

@@ -1,6 +1,6 @@
 //! What a command is: one declaration from which routing, admission, ACL categories, COMMAND and the documentation follow.
 //!
-//! A command group's file declares its commands next to their handlers; `table.rs` gathers them. `..Command::PLAIN`
+//! A command group's file declares its commands next to their handlers; `table.rs` registers them. `..Command::PLAIN`
 //! supplies a default for every field that a declaration omits.
 
 pub use super::behavior::{Behavior, Reveals};

@@ -478,12 +478,10 @@ impl Allocation {
     #[inline]
     pub fn balance(&self) -> u64 {
         match (&self.allocated, &self.freed) {
-            (Some(allocated), Some(freed)) => {
-                // SAFETY: `Allocation` is not `Send`, so these are the counters of the calling thread. On Linux, jemalloc keeps them in
-                // static thread-local storage, which exists until the thread has ended.
-                let balance = unsafe { allocated.get().wrapping_sub(freed.get()) };
-                balance.wrapping_sub(UNCOUNTED.get())
-            }
+            (Some(allocated), Some(freed)) => allocated
+                .get()
+                .wrapping_sub(freed.get())
+                .wrapping_sub(UNCOUNTED.get()),
             _ => 0,
         }
     }
