@@ -2,8 +2,7 @@
 
 use slotwise_foundation::codec::code::PATH_HASH_NAME;
 use slotwise_foundation::codec::problem::ForeignKey;
-use slotwise_foundation::config::CompatVersion;
-use slotwise_foundation::config::Config;
+use slotwise_foundation::config::{CompatVersion, Config};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_shard::acl::is_path_hash_command;

@@ -9,13 +9,12 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::{Args, Caller, KeyHash, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::CoreScripts;
-use slotwise_shard::ServerState;
 use slotwise_shard::acl::{ChannelNeed, User, Users};
 use slotwise_shard::mesh::message::{Ask, ClientKind, CoreAnswer};
 use slotwise_shard::mesh::sync::lock;
 use slotwise_shard::pubsub::{Subscriptions, Topic, Whereabouts};
 use slotwise_shard::replication::{PeerFacts, SyncRequest};
-use slotwise_shard::{Shard, Shards};
+use slotwise_shard::{ServerState, Shard, Shards};
 use slotwise_store::keyspace::watch::WatchToken;
 
 use super::table::Registered;

@@ -17,8 +17,7 @@ use super::client::Multi;
 use super::keys::key_places;
 use super::spec::{Access, Flags};
 use super::table::Registered;
-use crate::keys::access_of;
-use crate::keys::policy_destinations;
+use crate::keys::{access_of, policy_destinations};
 
 /// The permissions that a command needs beyond those for the command itself and for its key specifications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,9 +13,8 @@ use crate::secrets::Secrets;
 use slotwise_foundation::base::bits::bits;
 use slotwise_foundation::base::module::Module;
 use slotwise_foundation::base::slot::Slot;
-use slotwise_foundation::resp::ErrorReply;
-use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 pub use slotwise_shard::acl::Category as Acl;
 
 /// A command or, within a container, a subcommand.

@@ -4,8 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::query::BeginFn;
-use crate::spec::Reveals;
-use crate::spec::{Behavior, Extent, Scope};
+use crate::spec::{Behavior, Extent, Reveals, Scope};
 use slotwise_foundation::base::bytes::first_word;
 use slotwise_foundation::config::{CompatVersion, Config};
 use slotwise_foundation::resp::request::{Args, Caller};

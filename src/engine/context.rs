@@ -17,13 +17,12 @@ use slotwise_dispatch::table::{CommandTable, commands};
 use slotwise_foundation::base::allocator::Allocation;
 use slotwise_foundation::config::Config;
 use slotwise_io::ring::Ring;
-use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::CoreLink;
 use slotwise_shard::mesh::message::{CoreMessage, Role};
 use slotwise_shard::replication::commit::Dependency;
-use slotwise_shard::transaction::Transaction;
-use slotwise_shard::{Shard, ShardGuard, UnheldShard};
+use slotwise_shard::transaction::{SharedLinks, Transaction};
+use slotwise_shard::{ServerState, Shard, ShardGuard, UnheldShard};
 use slotwise_store::tier::Tiers;
 
 use crate::background::Cron;
@@ -38,7 +37,6 @@ use crate::output::round::Round;
 use crate::request::pause::Pause;
 use crate::transaction::pending::AllShardsTask;
 use crate::transaction::script::Scripting;
-use slotwise_shard::transaction::SharedLinks;
 
 pub(super) use slotwise_shard::held::{Held, begin_unit_on, find_shard, shard_for, shard_refs};
 

@@ -9,13 +9,12 @@ use std::sync::Arc;
 
 use slotwise_foundation::config::Config;
 use slotwise_io::ring::{Completion, Operation, Ring};
-use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::maintenance::{Defrag, Expiry};
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::transaction::SharedLinks;
-use slotwise_shard::{Popular, Shard};
+use slotwise_shard::{Popular, ServerState, Shard};
 
 use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;

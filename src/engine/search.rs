@@ -13,8 +13,7 @@ use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_search::catalog::Definition;
-use slotwise_search_commands::distributed::is_shared_change;
-use slotwise_search_commands::distributed::tick;
+use slotwise_search_commands::distributed::{is_shared_change, tick};
 use slotwise_search_commands::{
     drop_index, is_permitted, purge_batch, purged_by_merge, will_delete_documents,
 };

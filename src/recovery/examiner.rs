@@ -7,8 +7,7 @@
 use std::sync::Arc;
 
 use slotwise_dispatch::keys::key_places;
-use slotwise_dispatch::spec::Behavior;
-use slotwise_dispatch::spec::Run;
+use slotwise_dispatch::spec::{Behavior, Run};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::Args;

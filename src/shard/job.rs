@@ -13,8 +13,7 @@ use slotwise_foundation::base::test_mode;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::Reader;
-use slotwise_store::keyspace::FromEntry;
-use slotwise_store::keyspace::KeyEntry;
+use slotwise_store::keyspace::{FromEntry, KeyEntry};
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
 pub const LONG_ELEMENTS: usize = 8192;

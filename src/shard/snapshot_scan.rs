@@ -30,8 +30,7 @@ use slotwise_foundation::structures::entry::{Payload, STAMPS};
 use slotwise_store::keyspace::{Db, KeyEntry, Keyspace, Value};
 use slotwise_store::persistence::background::{Chunk, Feed, Part};
 use slotwise_store::persistence::cold_keys::ColdKeys;
-use slotwise_store::persistence::rdb::WriteValue;
-use slotwise_store::persistence::rdb::{Limits, Writer};
+use slotwise_store::persistence::rdb::{Limits, WriteValue, Writer};
 
 use super::access::usage;
 

@@ -13,10 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::cli;
 use slotwise_cluster::address::IpText;
 use slotwise_control::descriptors::{self, Budget};
-use slotwise_control::web;
 use slotwise_control::{
     Control, ControlParts, OomScore, ProcessTitle, all_channels, apply_memory_limit, listen,
-    load_users,
+    load_users, logging, web,
 };
 use slotwise_dispatch::table;
 use slotwise_engine::{Core, CoreParts};
@@ -30,13 +29,11 @@ use slotwise_foundation::config::{
     Surroundings,
 };
 use slotwise_io::ring::Backend;
-use slotwise_shard::About;
-use slotwise_shard::ServerState;
-use slotwise_shard::Shard;
 use slotwise_shard::acl::{RoleLineError, UserLineError, Users};
 use slotwise_shard::mesh::Links;
 use slotwise_shard::pubsub::Tracking;
 use slotwise_shard::transaction::SharedLinks;
+use slotwise_shard::{About, ServerState, Shard};
 use slotwise_store::persistence::aof::journal::Committer;
 use slotwise_store::persistence::aof::manifest::Durability;
 use slotwise_store::persistence::aof::rewrite::durability;
@@ -46,7 +43,6 @@ use slotwise_store::tier::Disk;
 use super::names::{self, Mode};
 use super::placement::{Host, Placement};
 use super::{check, image, logs, sentinel, start, threads, writable};
-use slotwise_control::logging;
 
 /// The configuration file that explains every directive, for those who have the program alone.
 const DOCUMENTED_CONFIG: &str = include_str!("../../config/slotwise.conf");

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use slotwise_control::descriptors::Budget;
-use slotwise_control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
-use slotwise_control::{logging, sentinel_surroundings};
+use slotwise_control::{
+    ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen, logging,
+    sentinel_surroundings,
+};
 use slotwise_dispatch::table;
 use slotwise_foundation::base::{clock, huge_pages, sys, words};
 use slotwise_foundation::config::{
     AclLines, CommandLine, Config, LoadError, Origin, Source, Supervised, load,
 };
 use slotwise_sentinel::{Sentinel, declare_the_same, host_names, is_sentinel_line, text};
-use slotwise_shard::About;
-use slotwise_shard::ServerState;
+use slotwise_shard::{About, ServerState};
 
 use super::boot::{
     System, crash_reports, enter_directory, initial_users, pid_file, random_id, report_faults,

@@ -20,13 +20,12 @@ use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::replication::{Backlog, Replid};
 use slotwise_shard::transaction::SharedLinks;
-use slotwise_store::persistence::Status;
 use slotwise_store::persistence::file::RealDisk;
 use slotwise_store::persistence::flow::Sender;
 use slotwise_store::persistence::load::{self, LoadError, Plan, Report, StreamFacts};
 use slotwise_store::persistence::loading::{Load, StartupData};
-use slotwise_store::persistence::parts;
 use slotwise_store::persistence::rdb::Limits;
+use slotwise_store::persistence::{Status, parts};
 
 /// The files to load: one for all shards, one for each of a server like this, or none.
 pub(super) fn snapshot_files(config: &Config) -> Result<Vec<PathBuf>, String> {

@@ -6,10 +6,9 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::OwnedArgs;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::CoreScripts;
-use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
-use slotwise_shard::{Shard, Shards};
+use slotwise_shard::{ServerState, Shard, Shards};
 
 use slotwise_dispatch::admit;
 use slotwise_dispatch::client::{Client, Context, CoreView, Step};

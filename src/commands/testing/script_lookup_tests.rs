@@ -5,8 +5,7 @@ use slotwise_dispatch::script_lookup::Lookup;
 use slotwise_dispatch::spec::Source;
 use slotwise_dispatch::table::commands;
 use slotwise_foundation::resp::request::{Caller, OwnedArgs};
-use slotwise_script::CoreScripts;
-use slotwise_script::Scripts;
+use slotwise_script::{CoreScripts, Scripts};
 use std::sync::Arc;
 
 #[test]

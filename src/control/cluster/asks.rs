@@ -8,14 +8,11 @@
 //! new map, all cores hold writes back. Otherwise a client could write a key after the count, and the key would stay on this node
 //! when its slot has gone to another one.
 
-use crate::cluster::setslot::can_replicate_setslot;
-use crate::cluster::setslot::propagate_setslot;
-use crate::cluster::setslot::replicates_first;
+use crate::cluster::setslot::{can_replicate_setslot, propagate_setslot, replicates_first};
 use crate::context::Context;
 use crate::replication::Replication;
-use slotwise_cluster::render;
 use slotwise_cluster::state::Failover;
-use slotwise_cluster::{Cluster, SlotSet};
+use slotwise_cluster::{Cluster, SlotSet, render};
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::slot::{SLOTS, Slot};

@@ -14,8 +14,7 @@ use slotwise_cluster::state::SetSlot;
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::slot::Slot;
-use slotwise_foundation::resp::ErrorReply;
-use slotwise_foundation::resp::encode_command;
+use slotwise_foundation::resp::{ErrorReply, encode_command};
 use slotwise_shard::mesh::control_message::{ClusterAsk, Replicated};
 use slotwise_shard::mesh::message::CoreAsk;
 

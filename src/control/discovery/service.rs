@@ -20,9 +20,8 @@ use slotwise_dispatch::{admit, permit};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_sentinel::member::{self, Query};
-use slotwise_shard::About;
-use slotwise_shard::ServerState;
 use slotwise_shard::acl::User;
+use slotwise_shard::{About, ServerState};
 
 /// The commands that libraries send to a Sentinel besides SENTINEL. They reveal and change nothing but the state of the group and of
 /// their own connection, so they need no permission.

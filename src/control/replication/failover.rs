@@ -6,9 +6,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::context::Context;
-use crate::replication::Replicas;
-use crate::replication::Replication;
 use crate::replication::replicas::replica::Replica;
+use crate::replication::{Replicas, Replication};
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_shard::mesh::control_message::FailoverOrder;

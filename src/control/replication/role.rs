@@ -13,11 +13,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
 use crate::context::Context;
-use crate::replication::Replicas;
-use crate::replication::Replication;
 use crate::replication::lossless::LinkPolicy;
 use crate::replication::replicas::stream::ReplicationStream;
 use crate::replication::upstream::link::Thread;
+use crate::replication::{Replicas, Replication};
 use slotwise_foundation::base::clock::steady_ms;
 
 use slotwise_foundation::resp::ErrorReply;

@@ -12,8 +12,7 @@ use mio::{Poll, Token};
 use socket2::Socket;
 
 use crate::listen::Listener;
-use crate::logging;
-use crate::web;
+use crate::{logging, web};
 use slotwise_foundation::config::Config;
 use slotwise_io::tls::Watcher;
 use slotwise_sentinel::{Action, Ending, Level, Sentinel, Turn};

@@ -9,11 +9,10 @@ use slotwise_dispatch::table::commands;
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_search::schema::Schema;
 use slotwise_shard::ServerState;
-use slotwise_shard::observe::RequestLatency;
 use slotwise_shard::observe::latencies::Durations;
 use slotwise_shard::observe::{
-    CommandTotals, ExclusiveCause, Histogram, Observatory, Path, PathTotals, ScriptCause,
-    most_frequent,
+    CommandTotals, ExclusiveCause, Histogram, Observatory, Path, PathTotals, RequestLatency,
+    ScriptCause, most_frequent,
 };
 use slotwise_shard::search::{DB, SearchStats};
 

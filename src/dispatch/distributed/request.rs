@@ -5,14 +5,12 @@ use std::sync::Arc;
 use super::links::Network;
 use super::links::{decoded, node_request};
 use slotwise_cluster::NodeId;
-use slotwise_foundation::base::wire::encode;
-use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::base::wire::{encode, wire_struct};
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_search::catalog::{Catalog, Definition};
-use slotwise_search::stamps::Kind;
-use slotwise_search::stamps::{Name, Stamps};
+use slotwise_search::stamps::{Kind, Name, Stamps};
 
 /// Asks another node to run one phase of a query.
 pub struct Request {

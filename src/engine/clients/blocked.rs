@@ -9,21 +9,18 @@ use std::sync::{Arc, Weak};
 
 use smallvec::SmallVec;
 
-use crate::net::Shared;
-use crate::net::{Awaited, Blocking, Connection};
+use crate::net::{Awaited, Blocking, Connection, Shared};
 use slotwise_dispatch::client::ReplyMode;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::in_flight::{Buffered, allocated};
 use slotwise_foundation::base::slot::key_slot;
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_shard::Shard;
-use slotwise_shard::acl;
 use slotwise_shard::mesh::Place;
-use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::mesh::message::SharedReply;
+use slotwise_shard::mesh::message::{CoreMessage, SharedReply};
 use slotwise_shard::replication::commit::Dependency;
 use slotwise_shard::transaction::plan::Slots;
+use slotwise_shard::{Shard, acl};
 use slotwise_store::keyspace::blocked::{Wait, Waiter};
 
 use crate::clients::Clients;

@@ -15,8 +15,7 @@ use slotwise_shard::mesh::control_message::{ControlAsk, ControlMessage};
 use slotwise_shard::mesh::message::{Ask, CoreMessage};
 
 use crate::clients::Clients;
-use crate::clients::monitor::CommandLog;
-use crate::clients::monitor::{feed_monitors, monitor_ended};
+use crate::clients::monitor::{CommandLog, feed_monitors, monitor_ended};
 use crate::clients::permissions::note_refused_password;
 use crate::cluster::exec::describe_transaction;
 use crate::context::{Context, Held, shard_refs};

@@ -8,13 +8,12 @@ use slotwise_dispatch::client::Client;
 use slotwise_dispatch::table::{self, Registered};
 use slotwise_foundation::config::{self, Config};
 use slotwise_io::ring::{Backend, Ring};
-use slotwise_shard::ServerState;
-use slotwise_shard::Shard;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::mesh::{Links, Place};
 use slotwise_shard::pubsub::{Outgoing, Topic, Tracker};
 use slotwise_shard::transaction::Work;
+use slotwise_shard::{ServerState, Shard};
 
 use crate::clients::Clients;
 use crate::context::Context;

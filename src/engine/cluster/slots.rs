@@ -8,16 +8,14 @@
 use std::iter::once;
 use std::sync::Arc;
 
-use crate::net::Awaited;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use slotwise_cluster::SlotMap;
 use slotwise_cluster::route::{self, Presence};
 use slotwise_dispatch::client::Client;
 use slotwise_dispatch::distributed::note_map_change;
 use slotwise_dispatch::routing::{of_transaction, presence, request_of, route_on, routing_of};
 use slotwise_dispatch::spec::Flags;
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::base::slot::{Slot, key_slot};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::{Args, Caller};

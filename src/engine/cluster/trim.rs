@@ -12,8 +12,7 @@ use slotwise_shard::Shard;
 use slotwise_shard::mesh::Place;
 
 use crate::clients::Clients;
-use crate::context::Context;
-use crate::context::Held;
+use crate::context::{Context, Held};
 use crate::request::pipeline::Disposition;
 
 const BATCH_KEYS: usize = 512;

@@ -9,10 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::reserve_thread;
-use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::saving::{self, SnapshotOptions};
-use slotwise_shard::{Shard, Shards};
+use slotwise_shard::{ServerState, Shard, Shards};
 use slotwise_store::persistence::aof::health::Event;
 use slotwise_store::persistence::aof::journal::CloseReason;
 use slotwise_store::persistence::aof::log::{EarlierFiles, Log};

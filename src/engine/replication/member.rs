@@ -10,8 +10,7 @@ use crate::net::{Awaited, Connection};
 use slotwise_cluster::SlotMap;
 use slotwise_dispatch::client::Client;
 use slotwise_dispatch::spec::{Behavior, Flags, Run};
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_shard::mesh::message::CoreMessage;
 

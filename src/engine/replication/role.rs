@@ -1,7 +1,6 @@
 //! The consequences for a core if the server is a replica: it refuses some commands, keeps expired keys and evicts nothing.
 
-use crate::net::Awaited;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_shard::mesh::message::Role;
 

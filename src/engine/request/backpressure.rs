@@ -13,8 +13,7 @@ use std::ops::Range;
 
 use crate::net::{Awaited, Connection, ExpectedReplies};
 use slotwise_dispatch::spec::{Behavior, Flags, Merge, ReplySize, Run};
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::base::in_flight::Reserved;
 use slotwise_foundation::base::slot::shard_of;
 use slotwise_foundation::resp::request::Args;

@@ -5,8 +5,7 @@
 use std::ops::Range;
 
 use slotwise_dispatch::spec::{Flags, Run};
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 
 use crate::request::parse::Item;
 

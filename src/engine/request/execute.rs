@@ -8,14 +8,12 @@ use slotwise_dispatch::merge::merge;
 use slotwise_dispatch::spec::{Flags, Merge, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
-use slotwise_foundation::resp::ErrorReply;
-use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Shard, ShardGuard, Shards};
 use slotwise_store::keyspace::blocked::Wait;
 
-use crate::context::Context;
-use crate::context::{begin_unit_on, find_shard, shard_refs};
+use crate::context::{Context, begin_unit_on, find_shard, shard_refs};
 use crate::core::Core;
 use crate::eviction::Memory;
 use crate::persistence::log::end_unit_on;

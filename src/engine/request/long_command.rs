@@ -13,23 +13,20 @@ use std::time::Duration;
 
 use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;
-use crate::context::shard_refs;
+use crate::context::{Context, Held, shard_refs};
 use crate::net::{Awaited, Batch, Connection};
 use crate::request::exchange::Exchange;
 use slotwise_dispatch::spec::Flags;
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::base::accounting::{InFlight, count_at_end};
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::base::in_flight::Reserved;
 use slotwise_foundation::base::pool::{Fallback, Pool};
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::Insertion;
-use slotwise_foundation::resp::request::Key;
-use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_foundation::resp::request::{Args, Caller, Key, OwnedArgs};
 use slotwise_foundation::structures::deferred::Removal;
 use slotwise_foundation::structures::entry::Reader;
-use slotwise_shard::ServerState;
 use slotwise_shard::job::{self, Computed, Job, Kind, Store, Values};
 use slotwise_shard::mesh::Fragment;
 use slotwise_shard::mesh::locks::{Lock, Locks};
@@ -37,9 +34,8 @@ use slotwise_shard::mesh::long_commands::{LongCommand, Version};
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::mesh::section::Section;
 use slotwise_shard::mesh::sync::lock;
-use slotwise_shard::{Freeing, Shards, stored_bytes};
+use slotwise_shard::{Freeing, ServerState, Shards, stored_bytes};
 
-use crate::context::{Context, Held};
 use crate::request::pipeline::Disposition;
 use crate::request::suspend::Continuation;
 

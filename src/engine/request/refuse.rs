@@ -2,8 +2,7 @@
 
 use crate::net::Connection;
 use slotwise_dispatch::permit::Refusal;
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::base::seldom::Seldom;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;

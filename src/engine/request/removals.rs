@@ -6,8 +6,7 @@
 use crate::net::Connection;
 use slotwise_dispatch::script_lookup::Lookup;
 use slotwise_dispatch::spec::{Flags, Run};
-use slotwise_dispatch::table::Registered;
-use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::resp::request::Args;
 use slotwise_shard::transaction::plan::{Order, Owners, merge};
 

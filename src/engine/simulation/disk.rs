@@ -23,11 +23,10 @@ use slotwise_store::persistence::aof::census::lacks_written_appends;
 use slotwise_store::persistence::aof::journal::format::{self, Tail};
 use slotwise_store::persistence::aof::journal::uncommitted;
 use slotwise_store::persistence::aof::log::Growing;
-use slotwise_store::persistence::aof::prefix;
 use slotwise_store::persistence::aof::reader::{Item, LogReader};
 use slotwise_store::persistence::aof::recovery::{self, CutTo, Reading, Survey};
-use slotwise_store::persistence::aof::rewrite;
 use slotwise_store::persistence::aof::set::Rewrite;
+use slotwise_store::persistence::aof::{prefix, rewrite};
 use slotwise_store::persistence::power_disk::PowerDisk;
 use slotwise_store::persistence::rdb::{Content, Event, Limits, Reader};
 

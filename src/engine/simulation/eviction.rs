@@ -14,10 +14,9 @@ use slotwise_foundation::config::{Config, MaxmemoryPolicy};
 use slotwise_foundation::resp::request::{Caller, Key};
 use slotwise_foundation::structures::entry::NewValue;
 use slotwise_io::ring::{Backend, Ring};
-use slotwise_shard::ServerState;
-use slotwise_shard::Shard;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::Links;
+use slotwise_shard::{ServerState, Shard};
 
 thread_local! {
     /// `mem_stored` at this core's last reading.

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use slotwise_foundation::base::allocator::Allocation;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::sim_scheduler::{self, World};
-use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::job::IS_FORCED;
+use slotwise_shard::{ServerState, Shard};
 
 use slotwise_dispatch::table;
 use slotwise_foundation::config::{AppendFsync, Config};
@@ -21,7 +21,6 @@ use slotwise_store::persistence::aof::log::Log;
 use slotwise_store::persistence::loading::Load;
 
 use slotwise_io::ring::Ring;
-use slotwise_shard::Shard;
 use slotwise_shard::pubsub::Tracking;
 use slotwise_shard::replication::{Backlog, Merge};
 

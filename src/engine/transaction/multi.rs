@@ -18,8 +18,7 @@ use slotwise_foundation::resp::{ErrorReply, Insertion, Reply};
 use slotwise_shard::acl;
 use slotwise_shard::mesh::control_message::ControlAsk;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::transaction::Owners;
-use slotwise_shard::transaction::plan;
+use slotwise_shard::transaction::{Owners, plan};
 use slotwise_store::keyspace::watch::WatchToken;
 
 use crate::clients::Clients;

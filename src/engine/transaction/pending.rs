@@ -5,10 +5,8 @@ use std::sync::Arc;
 use slotwise_dispatch::client::{PlanFn, Reload};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::resp::request::OwnedArgs;
-use slotwise_shard::mesh::Fragment;
-use slotwise_shard::mesh::Place;
-use slotwise_shard::transaction::Transaction;
-use slotwise_shard::transaction::Work;
+use slotwise_shard::mesh::{Fragment, Place};
+use slotwise_shard::transaction::{Transaction, Work};
 use slotwise_store::persistence::rdb::Restoring;
 
 use crate::cluster::migrate::Migrating;

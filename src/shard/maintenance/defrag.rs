@@ -10,9 +10,8 @@
 
 use std::time::Duration;
 
-use crate::ServerState;
-use crate::Shard;
 use crate::observe::{CoreCounters, Observatory};
+use crate::{ServerState, Shard};
 use slotwise_foundation::base::allocator::{self, Fragmentation};
 use slotwise_foundation::base::clock::{TickScale, ticks};
 use slotwise_foundation::base::relocate::{Cursor, Relocator};

@@ -9,9 +9,8 @@
 
 use std::collections::VecDeque;
 
-use crate::ServerState;
-use crate::Shard;
 use crate::observe::{CoreCounters, Observatory};
+use crate::{ServerState, Shard};
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::request::Key;
 

@@ -12,9 +12,8 @@ use crate::Shard;
 use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::ErrorReply;
-use slotwise_search::Index;
 use slotwise_search::catalog::{Catalog, Definition, Dictionaries};
-use slotwise_search::error_texts;
+use slotwise_search::{Index, error_texts};
 use slotwise_vector::VectorStats;
 
 /// With more changed keys than this, writers index them.

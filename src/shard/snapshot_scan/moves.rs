@@ -10,8 +10,7 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::structures::entry::STAMPS;
 use slotwise_store::keyspace::{KeyEntry, Keyspace, Value};
 use slotwise_store::persistence::background::Feed;
-use slotwise_store::persistence::rdb::Limits;
-use slotwise_store::persistence::rdb::WriteValue;
+use slotwise_store::persistence::rdb::{Limits, WriteValue};
 
 /// An open value on its way to another shard.
 pub struct Unwritten {

@@ -17,8 +17,7 @@ use super::hints::Hints;
 use super::{lock, submit};
 use slotwise_foundation::base::pool::{Fallback, Pool};
 use slotwise_foundation::base::sys::FileSystem;
-use slotwise_foundation::base::test_mode;
-use slotwise_foundation::base::{allocator, sys};
+use slotwise_foundation::base::{allocator, sys, test_mode};
 use slotwise_foundation::config::Config;
 
 /// The unit in which space is allocated and reused. Larger ones waste less behind their last record, but each shard needs many.

@@ -1,13 +1,11 @@
 //! Single bits, and counting and finding them: SETBIT, GETBIT, BITCOUNT, BITPOS.
 
-use crate::data::string::edit_long;
-use crate::data::string::with_bytes;
+use crate::data::string::{edit_long, with_bytes};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use slotwise_foundation::base::number::parse_i64;
-use slotwise_foundation::base::number::parse_u64;
+use slotwise_foundation::base::number::{parse_i64, parse_u64};
 use slotwise_foundation::config::CompatVersion;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};

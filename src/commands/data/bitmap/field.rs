@@ -2,14 +2,12 @@
 
 use smallvec::SmallVec;
 
-use crate::data::string::with_bytes;
-use crate::data::string::{Edited, edit_long};
+use crate::data::string::{Edited, edit_long, with_bytes};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Needs, Run,
 };
-use slotwise_foundation::base::number::parse_i64;
-use slotwise_foundation::base::number::parse_u64;
+use slotwise_foundation::base::number::{parse_i64, parse_u64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::bitmap::{FieldKind, Overflow};

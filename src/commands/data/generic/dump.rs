@@ -6,14 +6,12 @@ use slotwise_cluster::node_id::NodeId;
 use slotwise_foundation::base::number::{format_i64, parse_i64};
 use slotwise_foundation::base::seldom::Seldom;
 use slotwise_foundation::codec::code::PATH_HASH_NAME;
-use slotwise_foundation::codec::problem::What;
-use slotwise_foundation::codec::problem::{ForeignKey, Problem};
+use slotwise_foundation::codec::problem::{ForeignKey, Problem, What};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::Entry;
 use slotwise_shard::job::{self, Handled, long};
-use slotwise_shard::stored_bytes;
-use slotwise_shard::{Class, Shard};
+use slotwise_shard::{Class, Shard, stored_bytes};
 use slotwise_store::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
 use slotwise_timeseries_commands::check_rule_access;
 

@@ -9,7 +9,9 @@
 //! there all the time is shown, whatever grows or shrinks meanwhile.
 
 use crate::data::scan::reversed;
-use slotwise_dispatch::spec::{Extent, Scope};
+use slotwise_dispatch::spec::{
+    Acl, Argument, ArgumentKind, Arity, Command, Docs, Extent, Flags, Group, Run, Scope,
+};
 use slotwise_foundation::base::glob;
 use slotwise_foundation::base::number::{format_u64, parse_i64};
 use slotwise_foundation::base::slot::{SLOTS, Slot};
@@ -21,9 +23,6 @@ use slotwise_store::keyspace::listing::Place;
 use slotwise_store::keyspace::{KeyEntry, Keyspace};
 
 use super::list_keys::long_scan;
-use slotwise_dispatch::spec::{
-    Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run,
-};
 
 pub(super) const SCAN: Command = Command {
     name: "SCAN",

@@ -7,13 +7,11 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use slotwise_dispatch::handlers::derived;
-use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::handlers::{derived, parse};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group,
-    KeySpec, Needs, Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Begin, Behavior, Command, Docs, Extent, Find,
+    Flags, Group, KeySpec, Needs, Run, Scope,
 };
-use slotwise_dispatch::spec::{Extent, Scope};
 use slotwise_foundation::base::number::parse_f64;
 use slotwise_foundation::config::CompatVersion;
 use slotwise_foundation::resp::request::{Args, Key};
@@ -24,8 +22,7 @@ use slotwise_foundation::structures::listpack::{Item, TextBuffer};
 use slotwise_foundation::structures::quicklist::End;
 use slotwise_shard::job::{self, Handled, Values, long};
 use slotwise_shard::{Class, Shards};
-use slotwise_store::keyspace::KeyEntry;
-use slotwise_store::keyspace::{Downcast, Value};
+use slotwise_store::keyspace::{Downcast, KeyEntry, Value};
 
 use pattern::{Lookups, Pattern};
 use stages::{Settings, Sorted};

@@ -1,8 +1,7 @@
 //! ZSCAN and ZRANDMEMBER: members in no order that counts.
 
 use crate::data::scan::{self, ScanOptions, Scanned};
-use slotwise_dispatch::handlers::draw;
-use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::handlers::{draw, parse};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };

@@ -15,8 +15,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::deferred;
 use slotwise_foundation::structures::member::MEMBER_BYTES_MAX;
 use slotwise_foundation::structures::zset::{AddOptions, Added, Zset};
-use slotwise_shard::job;
-use slotwise_shard::{Class, Shard};
+use slotwise_shard::{Class, Shard, job};
 
 use super::bounds::{lex_bounds, pack_limits, rank_bounds, score_bounds};
 

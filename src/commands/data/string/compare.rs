@@ -7,9 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_shard::Shards;
 use slotwise_shard::job::{self, Handled, long};
-use slotwise_shard::{Class, Shard};
+use slotwise_shard::{Class, Shard, Shards};
 
 use super::with_bytes;
 use slotwise_dispatch::spec::{

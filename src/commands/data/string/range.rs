@@ -2,8 +2,7 @@
 
 use std::ops::Range;
 
-use slotwise_foundation::base::number::parse_i64;
-use slotwise_foundation::base::number::parse_u64;
+use slotwise_foundation::base::number::{parse_i64, parse_u64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, INSERTED_MIN, Reply};
 use slotwise_foundation::structures::entry::NewValue;

@@ -5,7 +5,7 @@
 
 mod roles;
 
-use slotwise_dispatch::secrets;
+use slotwise_dispatch::{permit, secrets};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::request::Args;
@@ -16,7 +16,6 @@ use slotwise_shard::mesh::control_message::{AclChange, ControlAsk};
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
 use slotwise_dispatch::client::{Context, Step, ok_or_failed};
-use slotwise_dispatch::permit;
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_dispatch::table::commands;
 

@@ -1,8 +1,7 @@
 //! COMMAND: what the table says of every command, as clients and tools read it.
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::keys::access_of;
-use slotwise_dispatch::keys::{KeyPlaces, key_places};
+use slotwise_dispatch::keys::{KeyPlaces, access_of, key_places};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentFlags, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags,
     Group, KeySpec, Run,

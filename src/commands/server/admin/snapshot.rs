@@ -13,12 +13,10 @@ use slotwise_script::{CoreScripts, Libraries, Scripts};
 use slotwise_shard::mesh::control_message::ControlAsk;
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 use slotwise_shard::{Shards, saving};
-use slotwise_store::persistence::Status;
 use slotwise_store::persistence::file::RealDisk;
-use slotwise_store::persistence::guard;
 use slotwise_store::persistence::load::{self, LoadError, Plan};
-use slotwise_store::persistence::parts;
 use slotwise_store::persistence::rdb::{Limits, Loaded};
+use slotwise_store::persistence::{Status, guard, parts};
 
 use super::Outcome;
 

@@ -11,12 +11,11 @@ use std::sync::mpsc::Sender;
 use std::time::SystemTime;
 
 use crate::context::Context;
-use crate::replication::Replicas;
-use crate::replication::Replication;
 use crate::replication::replicas::replica::{Replica, Stage};
 use crate::replication::replicas::stream::ReplicationStream;
 use crate::replication::replicas::transfer::{self, Form, Reporter, Start, Target};
 use crate::replication::role::Upstream;
+use crate::replication::{Replicas, Replication};
 use slotwise_foundation::base::clock::{steady_ms, unix_ms};
 use slotwise_foundation::base::pool::Pending;
 use slotwise_foundation::base::sort::ColdSort;

@@ -3,16 +3,14 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::context::Context;
-use crate::replication::Replicas;
-use crate::replication::Replication;
 use crate::replication::replicas::replica::Replica;
 use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::{Replicas, Replication};
 use slotwise_commands::server::connection::{is_selected, list_lines};
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_shard::mesh::message::ClientFilter;
-use slotwise_shard::replication::Backlog;
-use slotwise_shard::replication::Status;
 use slotwise_shard::replication::report::{ReplicaReport, Report};
+use slotwise_shard::replication::{Backlog, Status};
 
 impl Replicas {
     /// Online replicas that lag no more than `min-replicas-max-lag`.

@@ -15,8 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use slotwise_foundation::base::affinity::Helper;
-use slotwise_foundation::base::crc64;
-use slotwise_foundation::base::sys;
+use slotwise_foundation::base::{crc64, sys};
 use slotwise_io::tls::{Stream, is_wait};
 use slotwise_shard::mesh::control_message::{ControlMessage, CopyOutcome};
 use slotwise_shard::replication::{Copy, OnEnd, Status, Wanted};

@@ -6,9 +6,8 @@
 //! of that time is known, and what others have written since is not waited for.
 
 use crate::context::Context;
-use crate::replication::Replicas;
-use crate::replication::Replication;
 use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::{Replicas, Replication};
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::control_message::AwaitReplicas;
 use slotwise_shard::mesh::flow::Position;

@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::keyspace::{Digest, Downcast, Value};
-use crate::persistence::rdb::WriteValue;
-use crate::persistence::rdb::{Writer, dump};
+use crate::persistence::rdb::{WriteValue, Writer, dump};
 use slotwise_foundation::base::allocator::{Allocation, is_jemalloc};
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::codec::Limits;

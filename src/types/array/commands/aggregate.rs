@@ -3,8 +3,7 @@
 use std::cmp::Ordering;
 
 use super::syntax::{ARRAY, READS, parse_span};
-use slotwise_array::error_texts;
-use slotwise_array::{Array, Element, Number, Span};
+use slotwise_array::{Array, Element, Number, Span, error_texts};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};

@@ -1,8 +1,7 @@
 //! Commands that read an array by position, and its metadata. An unused index reads as nil.
 
 use super::syntax::{ARRAY, READS, parse_index, parse_span, write_element, write_index};
-use slotwise_array::error_texts;
-use slotwise_array::{Array, INDEX_MAX, SLICE_SIZE, Span};
+use slotwise_array::{Array, INDEX_MAX, SLICE_SIZE, Span, error_texts};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;

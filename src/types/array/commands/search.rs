@@ -6,8 +6,7 @@ use super::filter::{Filter, Kind};
 use super::syntax::{
     ARRAY, READS, parse_index, parse_limit, parse_span, write_element, write_index,
 };
-use slotwise_array::error_texts;
-use slotwise_array::{Array, Span};
+use slotwise_array::{Array, Span, error_texts};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};

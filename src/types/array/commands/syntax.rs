@@ -1,7 +1,6 @@
 //! The declarations, arguments and reply items that the array commands share.
 
-use slotwise_array::error_texts;
-use slotwise_array::{Content, Element, INDEX_MAX, Span};
+use slotwise_array::{Content, Element, INDEX_MAX, Span, error_texts};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{Access, Acl, Command, Docs, Group, KeySpec};
 use slotwise_foundation::base::number::{parse_u64, parse_u64_loose};

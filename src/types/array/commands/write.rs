@@ -1,8 +1,7 @@
 //! Commands that change an array. All are propagated verbatim.
 
 use super::syntax::{ARRAY, DELETES, UPDATES, parse_index, parse_indexes, write_index};
-use slotwise_array::error_texts;
-use slotwise_array::{Array, Element, SLICE_SIZE, Span, dense_bytes};
+use slotwise_array::{Array, Element, SLICE_SIZE, Span, dense_bytes, error_texts};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::base::number::{parse_i64, parse_u64_loose};
 use slotwise_foundation::resp::request::Args;

@@ -9,13 +9,12 @@
 use crate::{Array, Content, Element, INDEX_MAX, INLINE_MAX, Span, with_point};
 use slotwise_foundation::base::grisu::format_f64_grisu;
 use slotwise_foundation::base::number::format_f64;
-use slotwise_foundation::codec::Limits;
 use slotwise_foundation::codec::Part::{self, Bytes, EachAfter, Numbers, OneOf, Text};
 use slotwise_foundation::codec::code::value_type::ARRAY;
 use slotwise_foundation::codec::input::Input;
 use slotwise_foundation::codec::problem::{Halt, What};
 use slotwise_foundation::codec::write::{Dialect, Writer};
-use slotwise_foundation::codec::{BATCH_BYTES, Codec};
+use slotwise_foundation::codec::{BATCH_BYTES, Codec, Limits};
 use slotwise_foundation::structures::listpack::TextBuffer;
 
 const TAG_STRING: u64 = 0;

@@ -5,9 +5,8 @@ use slotwise_dispatch::spec::{Access, Argument, KeySpec};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_json::error_texts;
 use slotwise_json::{
-    Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated,
+    Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated, error_texts,
 };
 use slotwise_shard::job::Handled;
 use slotwise_shard::{Class, Shard};

@@ -12,8 +12,9 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Fla
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_json::error_texts;
-use slotwise_json::{Budget, Document, Equality, Json, JsonError, Parsed, Style, clamp_index};
+use slotwise_json::{
+    Budget, Document, Equality, Json, JsonError, Parsed, Style, clamp_index, error_texts,
+};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, long};
 

@@ -12,8 +12,7 @@ use slotwise_dispatch::spec::{
 };
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_json::error_texts;
-use slotwise_json::{Budget, Content, Document, Json, Path, Style};
+use slotwise_json::{Budget, Content, Document, Json, Path, Style, error_texts};
 use slotwise_shard::job::{self, Handled, long};
 use slotwise_shard::{Shard, Shards};
 

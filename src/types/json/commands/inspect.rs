@@ -9,8 +9,7 @@ use slotwise_dispatch::spec::{
 };
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_json::error_texts;
-use slotwise_json::{Content, Json, Number};
+use slotwise_json::{Content, Json, Number, error_texts};
 use slotwise_shard::job::{Handled, long};
 use slotwise_shard::{Shard, Shards};
 

@@ -1,11 +1,9 @@
 //! Requests on a large document. Each gets about a millisecond on its shard, and starts again on a worker if it needs more.
 
 use super::access::{Outcome, finish};
-use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{Insertion, Reply};
-use slotwise_json::UpdateLimits;
-use slotwise_json::{Budget, Document, Editor, Json};
+use slotwise_foundation::resp::{ErrorReply, Insertion, Reply};
+use slotwise_json::{Budget, Document, Editor, Json, UpdateLimits};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{self, Handled, Job};
 

@@ -3,8 +3,9 @@
 use super::access::{Outcome, text};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_json::error_texts;
-use slotwise_json::{BYTES_MAX, Content, Formatter, Json, JsonError, Number, Outcomes, Style};
+use slotwise_json::{
+    BYTES_MAX, Content, Formatter, Json, JsonError, Number, Outcomes, Style, error_texts,
+};
 
 /// The bytes of a reply for any document, and further ones for each of its bytes. Indentation and overlapping matches make a
 /// reply longer than its document.

@@ -9,8 +9,7 @@ use super::output;
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_json::error_texts;
-use slotwise_json::{Arithmetic, Content, Number, Parsed};
+use slotwise_json::{Arithmetic, Content, Number, Parsed, error_texts};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, long};
 

@@ -12,8 +12,7 @@ use slotwise_dispatch::spec::{
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::NewValue;
-use slotwise_json::error_texts;
-use slotwise_json::{Condition, Document, Parsed, Path, Precision};
+use slotwise_json::{Condition, Document, Parsed, Path, Precision, error_texts};
 use slotwise_shard::job::{Handled, long};
 use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::keyspace::Downcast;

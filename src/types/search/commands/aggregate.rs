@@ -16,8 +16,7 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_search::aggregate::{Builder, Environment, SCORE, Source};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
-use slotwise_search::error_texts;
-use slotwise_search::{Order, Profile, Scorer};
+use slotwise_search::{Order, Profile, Scorer, error_texts};
 
 /// With at most this many matches, a cursor's first request builds all rows, which is cheap and saves repeating the query.
 const SMALL_CURSOR_ROWS_MAX: usize = 1000;

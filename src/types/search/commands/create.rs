@@ -3,13 +3,12 @@
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_search::arguments::Arguments;
-use slotwise_search::error_texts;
-use slotwise_search::fold;
 use slotwise_search::schema::{
     Coordinates, DIMENSIONS_MAX, FIELDS_MAX, Field, FieldKind, KeyType, Language, Schema,
     VectorAlgorithm, VectorField,
 };
 use slotwise_search::selector::Selector;
+use slotwise_search::{error_texts, fold};
 use slotwise_vector::{EF_MAX, ElementType, HnswOptions, M_MAX, Metric};
 
 /// The most prefixes, and the most stop words, of an index.

@@ -22,13 +22,12 @@ use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::base::number::parse_u64;
 use slotwise_foundation::resp::request::{Args, Caller, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_search::Source;
 use slotwise_search::aggregate::{Plan, Results};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::{Definition, Usage};
 use slotwise_search::cursors::Cursor;
-use slotwise_search::error_texts;
 use slotwise_search::value::Value;
+use slotwise_search::{Source, error_texts};
 use slotwise_shard::Shard;
 
 /// A page leaves its cursor without yielding.

@@ -12,9 +12,8 @@ use slotwise_dispatch::query::{Origin, Outcome, Phase};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_search::error_texts;
 use slotwise_search::schema::{FieldKind, Schema};
-use slotwise_search::{Order, Profile, Query, Selection};
+use slotwise_search::{Order, Profile, Query, Selection, error_texts};
 
 const COUNT: Argument = Argument::integer("count");
 

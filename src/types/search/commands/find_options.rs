@@ -5,9 +5,8 @@ use slotwise_dispatch::query::Origin;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_search::arguments::Arguments;
-use slotwise_search::error_texts;
 use slotwise_search::schema::{FIELDS_MAX, KeyType, Schema};
-use slotwise_search::{Filter, Summary, TagScoring};
+use slotwise_search::{Filter, Summary, TagScoring, error_texts};
 
 /// The most arguments of RETURN: each field of the largest schema with AS and a name.
 const RETURN_MAX: usize = 3 * FIELDS_MAX;

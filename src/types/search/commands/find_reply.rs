@@ -12,10 +12,11 @@ use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_json::{self as json, Json, Number};
 use slotwise_search::aggregate::KEY;
-use slotwise_search::error_texts;
 use slotwise_search::schema::Schema;
 use slotwise_search::value::Value;
-use slotwise_search::{Document as _, Explanation, Hit, Hits, Index, Query, SortValue};
+use slotwise_search::{
+    Document as _, Explanation, Hit, Hits, Index, Query, SortValue, error_texts,
+};
 use slotwise_shard::search::{Document, Documents, Selector};
 
 /// What a shard has loaded for a hit.

@@ -21,9 +21,8 @@ use slotwise_search::aggregate::{
 };
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
-use slotwise_search::error_texts;
 use slotwise_search::schema::{FieldKind, Metric, Schema};
-use slotwise_search::{Profile, Query, Scorer, TagScoring};
+use slotwise_search::{Profile, Query, Scorer, TagScoring, error_texts};
 
 const SIDES: [&str; 2] = ["SEARCH", "VSIM"];
 const DIALECT: u8 = 2;

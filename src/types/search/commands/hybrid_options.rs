@@ -4,10 +4,9 @@ use std::ops::RangeInclusive;
 
 use slotwise_foundation::base::number::parse_u64;
 use slotwise_foundation::resp::ErrorReply;
-use slotwise_search::Scorer;
 use slotwise_search::aggregate::Combine;
 use slotwise_search::arguments::Arguments;
-use slotwise_search::error_texts;
+use slotwise_search::{Scorer, error_texts};
 
 const YIELD: &str = "YIELD_SCORE_AS";
 const NON_NEGATIVE: RangeInclusive<f64> = 0.0..=f64::MAX;

@@ -20,10 +20,9 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::aggregate::MemoryLimit;
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::{Definition, tagged_slot};
-use slotwise_search::error_texts;
 use slotwise_search::schema::{FIELDS_MAX, Schema};
 use slotwise_search::{
-    Index, MinLengths, Query, QueryOptions, Scorer, Statistics, Survey, TagScoring,
+    Index, MinLengths, Query, QueryOptions, Scorer, Statistics, Survey, TagScoring, error_texts,
 };
 use slotwise_shard::Shard;
 use slotwise_shard::acl::Need;

@@ -12,12 +12,11 @@ use slotwise_foundation::base::background_drop::BackgroundDrop;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::aggregate::{MemoryLimit, Merge, Partial, Plan, Results, Source, Stage};
-use slotwise_search::error_texts;
 use slotwise_search::expression::MATCHED_TERMS_MAX;
 use slotwise_search::schema::{FieldKind, KeyType, Schema};
 use slotwise_search::selector::Selector;
 use slotwise_search::value::Value;
-use slotwise_search::{DocId, Index, Match, Profile, Scan, SortValue, compare_keys};
+use slotwise_search::{DocId, Index, Match, Profile, Scan, SortValue, compare_keys, error_texts};
 use slotwise_shard::search::{Document, Documents};
 
 /// The merge gets the timeout once more for this much data from the shards, whose work was parallel.

@@ -8,9 +8,8 @@ use slotwise_dispatch::query::{Origin, Outcome, Phase};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
 use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
-use slotwise_search::Profile;
 use slotwise_search::arguments::Arguments;
-use slotwise_search::error_texts;
+use slotwise_search::{Profile, error_texts};
 
 pub(super) const PROFILE: Command = command(
     "FT.PROFILE",

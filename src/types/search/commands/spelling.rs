@@ -19,8 +19,7 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
-use slotwise_search::error_texts;
-use slotwise_search::{FieldMask, Query, VisibleCount, edit_distance, fold};
+use slotwise_search::{FieldMask, Query, VisibleCount, edit_distance, error_texts, fold};
 use slotwise_shard::{Shard, Shards};
 
 const TERMS_MAX: usize = 256;

@@ -12,8 +12,9 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::NewValue;
 use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::keyspace::{Downcast, series_in_mut};
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{CHUNK_BYTES, DuplicatePolicy, LABELS_MAX, Labels, Options, Series};
+use slotwise_timeseries::{
+    CHUNK_BYTES, DuplicatePolicy, LABELS_MAX, Labels, Options, Series, error_texts,
+};
 
 /// The options of a request, on top of the defaults or the current ones.
 struct Settings {

@@ -9,8 +9,7 @@ use slotwise_foundation::resp::request::{Args, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shards;
 use slotwise_store::keyspace::blocked::{Awaits, Wait};
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{RangeQuery, Series};
+use slotwise_timeseries::{RangeQuery, Series, error_texts};
 
 /// The last argument of a retry if the series existed when the client blocked. Its deletion then ends the wait.
 const EXISTED: &[u8] = b"EXISTED";

@@ -9,8 +9,7 @@ use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shards;
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{Aggregator, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan};
+use slotwise_timeseries::{Aggregator, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan, error_texts};
 
 /// Each key holds a decoded chunk while the reply is written.
 const KEYS_MAX: usize = 1024;

@@ -4,8 +4,7 @@
 //! shard is logged there as `TS._APPLY`. A rule counts only while both ends name each other, so deleting a key needs no other shard.
 
 use slotwise_dispatch::handlers::module_types::find_option;
-use slotwise_dispatch::keys::key_places;
-use slotwise_dispatch::keys::policy_destinations;
+use slotwise_dispatch::keys::{key_places, policy_destinations};
 use slotwise_dispatch::spec::Flags;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::key_link::linked_slots;
@@ -18,8 +17,9 @@ use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::effect::Audience;
 use slotwise_store::keyspace::blocked::DeferredWrite;
 use slotwise_store::keyspace::{series_in, series_in_mut};
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series};
+use slotwise_timeseries::{
+    Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series, error_texts,
+};
 
 const APPLY: &[u8] = b"TS._APPLY";
 

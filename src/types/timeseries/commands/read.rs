@@ -8,8 +8,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::job::{Handled, Job};
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::keyspace::series_in;
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{RangeQuery, Rows, Rule, Sample, Samples, Scan, Series};
+use slotwise_timeseries::{RangeQuery, Rows, Rule, Sample, Samples, Scan, Series, error_texts};
 
 /// The work after which a worker continues a reply, in decoded samples. Writing a row counts as `ROW_COST` of them.
 const INLINE_WORK: usize = 32_768;

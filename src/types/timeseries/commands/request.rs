@@ -3,8 +3,9 @@
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{Aggregation, Aggregator, Buckets, LABELS_MAX, Matcher, RangeQuery};
+use slotwise_timeseries::{
+    Aggregation, Aggregator, Buckets, LABELS_MAX, Matcher, RangeQuery, error_texts,
+};
 
 const AGGREGATORS_MAX: usize = 16;
 /// The most times in FILTER_BY_TS.

@@ -7,8 +7,7 @@ use slotwise_foundation::resp::request::{Args, Caller, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Class, Shards};
 use slotwise_store::keyspace::{Downcast, KeyEntry, Value, series_in, series_in_mut};
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{Aggregator, Buckets, Link, RULES_MAX, Rule, Series};
+use slotwise_timeseries::{Aggregator, Buckets, Link, RULES_MAX, Rule, Series, error_texts};
 
 /// The series that a lookup has found.
 pub(super) fn required(entry: Option<&KeyEntry>) -> Result<&Series, ErrorReply> {

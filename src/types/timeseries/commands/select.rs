@@ -15,8 +15,7 @@ use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
 use slotwise_store::keyspace::{Candidates, series_in};
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, Series};
+use slotwise_timeseries::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, Series, error_texts};
 
 /// What is wanted of each series.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,9 @@ use slotwise_foundation::resp::request::{Args, Caller, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::keyspace::series_in_mut;
-use slotwise_timeseries::error_texts;
-use slotwise_timeseries::{Added, Compacted, DuplicatePolicy, Link, Refusal, Sample, Series};
+use slotwise_timeseries::{
+    Added, Compacted, DuplicatePolicy, Link, Refusal, Sample, Series, error_texts,
+};
 
 /// What became of a sample.
 #[derive(Default)]

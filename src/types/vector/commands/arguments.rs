@@ -5,9 +5,8 @@ use std::ops::RangeInclusive;
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_vector::DIMENSION_MAX;
-use slotwise_vector::error_texts;
 use slotwise_vector::set::Projection;
+use slotwise_vector::{DIMENSION_MAX, error_texts};
 
 fn size_in(argument: &[u8], range: RangeInclusive<usize>) -> Option<usize> {
     usize::try_from(parse_i64(argument)?)

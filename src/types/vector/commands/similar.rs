@@ -10,9 +10,8 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, Job, long};
-use slotwise_vector::EF_MAX;
-use slotwise_vector::error_texts;
 use slotwise_vector::set::{Filter, Similar, SimilarOptions, VectorSet};
+use slotwise_vector::{EF_MAX, error_texts};
 
 /// The budget on the shard, which is enough for a usual search.
 const FIRST_STEP_NS: u64 = 500_000;

@@ -7,11 +7,10 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
-use slotwise_vector::error_texts;
 use slotwise_vector::set::{
     DEFAULT_EF, PROJECTION_ENTRIES_MAX, Projection, Quantization, Shape, VectorSet,
 };
-use slotwise_vector::{EF_MAX, M_MAX};
+use slotwise_vector::{EF_MAX, M_MAX, error_texts};
 
 const DEFAULT_M: usize = 16;
 const M_MIN: usize = 4;

@@ -8,8 +8,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::error_texts;
-use slotwise_probabilistic::{Bloom, ChunkError};
+use slotwise_probabilistic::{Bloom, ChunkError, error_texts};
 use slotwise_shard::Shard;
 
 pub(super) const SCANDUMP: Command = Command {

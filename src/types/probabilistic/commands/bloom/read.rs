@@ -4,8 +4,7 @@ use crate::sketch::{Filter, READS, existing, exists, mexists};
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::Bloom;
-use slotwise_probabilistic::error_texts;
+use slotwise_probabilistic::{Bloom, error_texts};
 use slotwise_shard::Shard;
 
 /// The fixed sizes of a filter and of a sub-filter in Redis. BF.INFO reports the same size as Redis; MEMORY USAGE has the real one.

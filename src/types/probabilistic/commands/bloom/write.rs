@@ -7,9 +7,8 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::config::probabilistic::{CAPACITY_MAX, ERROR_RATE_CAP, EXPANSIONS};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::Bloom;
 use slotwise_probabilistic::bloom::AddError;
-use slotwise_probabilistic::error_texts;
+use slotwise_probabilistic::{Bloom, error_texts};
 use slotwise_shard::Shard;
 
 pub(super) const RESERVE: Command = Command {

@@ -6,8 +6,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Fla
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::CountMin;
-use slotwise_probabilistic::error_texts;
+use slotwise_probabilistic::{CountMin, error_texts};
 use slotwise_shard::job::{self, Handled, long};
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::keyspace::{Downcast, KeyEntry};

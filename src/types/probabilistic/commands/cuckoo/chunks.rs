@@ -5,9 +5,8 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::Cuckoo;
 use slotwise_probabilistic::cuckoo::HEADER_BYTES;
-use slotwise_probabilistic::error_texts;
+use slotwise_probabilistic::{Cuckoo, error_texts};
 use slotwise_shard::Shard;
 
 pub(super) const SCANDUMP: Command = Command {

@@ -12,9 +12,8 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::config::probabilistic::{CAPACITY_MAX, EXPANSIONS, ITERATIONS};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::Cuckoo;
 use slotwise_probabilistic::cuckoo::InsertError;
-use slotwise_probabilistic::error_texts;
+use slotwise_probabilistic::{Cuckoo, error_texts};
 use slotwise_shard::Shard;
 
 pub(super) const RESERVE: Command = Command {

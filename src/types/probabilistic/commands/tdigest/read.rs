@@ -5,9 +5,8 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::error_texts;
 use slotwise_probabilistic::t_digest::capacity_for;
-use slotwise_probabilistic::{Distribution, TDigest};
+use slotwise_probabilistic::{Distribution, TDigest, error_texts};
 use slotwise_shard::Shard;
 
 /// The sizes of a digest and of a node in Redis. TDIGEST.INFO reports the same size as Redis; MEMORY USAGE has the real one.

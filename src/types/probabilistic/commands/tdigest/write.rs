@@ -12,8 +12,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::{format_i64, parse_f64, parse_i64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::TDigest;
-use slotwise_probabilistic::error_texts;
+use slotwise_probabilistic::{TDigest, error_texts};
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::keyspace::{Downcast, KeyEntry};
 

@@ -5,9 +5,8 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::parse_f64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_probabilistic::TopK;
-use slotwise_probabilistic::error_texts;
 use slotwise_probabilistic::top_k::Name;
+use slotwise_probabilistic::{TopK, error_texts};
 use slotwise_shard::Shard;
 
 const DEFAULT_WIDTH: u32 = 8;

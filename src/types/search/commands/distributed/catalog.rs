@@ -16,8 +16,7 @@ use slotwise_dispatch::client::Client;
 use slotwise_dispatch::distributed::links::{
     Network, decoded, is_transient, node_request, with_retries,
 };
-use slotwise_dispatch::distributed::request::stamps_of;
-use slotwise_dispatch::distributed::request::words_of;
+use slotwise_dispatch::distributed::request::{stamps_of, words_of};
 use slotwise_dispatch::distributed::workers::{CATALOG, REQUESTS};
 use slotwise_dispatch::query::{Origin, Outcome, Phase};
 use slotwise_dispatch::spec::Behavior;

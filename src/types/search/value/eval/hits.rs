@@ -9,8 +9,7 @@ use smallvec::SmallVec;
 use super::{Explanation, Profile};
 use crate::index::numeric::{ABSENT, encode};
 use crate::{DocId, Knn, Query, Scorer, SortValue, compare_keys};
-use slotwise_foundation::base::wire::wire_struct;
-use slotwise_foundation::base::wire::{Part, Wire};
+use slotwise_foundation::base::wire::{Part, Wire, wire_struct};
 
 /// The order of results. Ties are broken by the KNN distance, then by [`compare_keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

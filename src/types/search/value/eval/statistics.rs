@@ -10,8 +10,7 @@ use std::sync::Arc;
 use super::{LOOKUP_COST, spend};
 use crate::text::Pattern;
 use crate::{FieldMask, Index, Query, Source, VisibleCount};
-use slotwise_foundation::base::wire::Part;
-use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::base::wire::{Part, wire_struct};
 
 /// The size of an expansion in its tree, without its text.
 const EXPANSION_BYTES: usize = 64;
