@@ -1,4 +1,5 @@
-//! Disk gates hold the output of a round until the log data that it depends on is written, and its split transaction is committed.
+//! Disk gates hold the output of a *round*, which is the period between two calls of `Core::log_changes`. They open when the log data that
+//! the output depends on is written, and any split transaction that it depends on is committed.
 //!
 //! Normally a core writes its log itself before it sends replies, and needs no gate. There are two exceptions:
 //!
@@ -6,9 +7,9 @@
 //! - A reply depends on a split transaction that some shard has not logged yet. Recovery would drop that transaction and everything after
 //!   it, so replies wait until it is *committed*, which means that all its shards have logged it.
 //!
-//! Unlike the other gates, a disk gate also holds results for other cores, because those would pass them on to their own clients. A core
-//! that adds disk gates is said to be *gating* (`round.rs`). Once it has started, it continues until a periodic tick finds that nothing
-//! waits any more.
+//! A disk gate also holds the replies and messages that this core has produced for clients of other cores, because those cores would send
+//! them without waiting for this core's log data. A core that adds disk gates is said to be *gating* (`round.rs`). Once it has started, it
+//! continues until a periodic tick finds that nothing waits any more.
 
 use std::sync::Arc;
 
@@ -75,8 +76,8 @@ impl Aof {
         self.slow |= cx.round.end(&cx.links.commits);
     }
 
-    /// Reports the outcomes of split transactions that have run on a held shard, once their writes are logged. On the home shard they are
-    /// kept until its next append, so that one append covers all of them.
+    /// Logs the writes of the split transactions that have run on `shard`, and then reports their outcomes. If `shard` is the home shard
+    /// and has unlogged writes, the outcomes instead wait for its next append, so that several transactions share one append.
     pub fn submit_fragments(&mut self, cx: &mut Context, shard: &mut Shard, outcomes: Outcomes) {
         if shard.index == cx.index && shard.effects.needs_flush() {
             return self.unlogged.extend(outcomes);
@@ -183,8 +184,8 @@ impl Aof {
         if cx.role.is_replica {
             self.applied = unreached(self.applied.iter().chain(&positions));
         }
-        // A transaction is committed by reporting its outcomes. So they wait only for the log positions: waiting for a commit could
-        // deadlock.
+        // A split transaction commits only after all its shards have reported their outcomes (`arrivals`). So arrivals wait only for log
+        // positions. If they also waited for the commit, they could be waiting for themselves.
         let arrivals = std::mem::take(&mut self.arrivals);
         if positions.is_empty() {
             arrivals.into_iter().for_each(|arrival| arrive(cx, arrival));

@@ -215,7 +215,8 @@ impl Context {
         }
         if !connection.has_pending_output() {
             connection.exposure = Exposure::after(connection.commands);
-            // Keep the transaction, so that a later gate of this connection cannot open before this one.
+            // Carry the number of the awaited split transaction over to the new exposure, so that this connection's next gate also waits
+            // for it and cannot open first.
             connection.exposure.commit = exposure.commit;
         }
         connection.journal_position = match wait {
@@ -245,8 +246,8 @@ impl Context {
         );
     }
 
-    /// Determines the position of a wait if that is possible by now, and arranges for this core to be woken when the wait can make
-    /// progress. All writes that this core has run must have been appended.
+    /// Turns a `Commit` wait into a `Position` wait once its transaction is committed and the journal no longer has to be opened. Records
+    /// the position or commit for which this core must be woken. Call this only after all of this core's writes have been appended.
     pub fn watch_journal(&mut self, wait: &mut JournalWait) {
         if let JournalWait::Commit(commit) = *wait {
             let next = self.journal().watermark() + 1;

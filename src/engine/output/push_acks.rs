@@ -268,8 +268,8 @@ impl Clients {
     #[cold]
     pub fn exchange_acks(&mut self, cx: &mut Context) {
         if !cx.scripting.runs() {
-            // The receiving cores of this core's own writers have been taken already. Any that remain were recorded for a client of another
-            // core. That core requests the acknowledgements, so they are discarded here.
+            // For a writer on this core, `put_back` has already emptied `acks.cores`. Any entries that are left belong to a writer on
+            // another core, which requests its own acknowledgements, so discard the entries.
             self.outbox.acks.forget();
         }
         for writer in std::mem::take(&mut self.outbox.acks.due) {

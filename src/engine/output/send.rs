@@ -142,7 +142,7 @@ impl Connections {
         dirty.clear();
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
-        // Adding a commit gate may have appended more writes to the replication stream, so send that again.
+        // `gate_until_committed` passes the home shard's writes to the replication stream. Send any such writes to the replicas now.
         self.send_stream(cx);
     }
 

@@ -70,8 +70,8 @@ pub fn note_read_of(
         if is_unaffected(cx, connection)
             && let Some(unaffected) = &mut connection.unaffected
         {
-            // The read has already been counted in `connection.commands`. A record that was created just now therefore includes it, and
-            // only an older record has to count it.
+            // `connection.commands` already includes this read. A new record starts from that value, so it needs no adjustment. An existing
+            // record started before the read, so its `noted` grows by 1.
             unaffected.noted += has_record;
         }
     }

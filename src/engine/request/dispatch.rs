@@ -154,7 +154,8 @@ impl Core {
             }
         }
 
-        // Give the shard back. Both ways first serve the clients that were blocked on a key which the command has changed.
+        // Return the home shard, or release the borrowed one. In either case, first serve the clients that are blocked on a key that the
+        // command has changed.
         if runs_inline {
             self.restore_home(shard);
         } else {

@@ -469,7 +469,8 @@ fn release_waiting_memory(cx: &mut Context, connection: &mut Connection, cursor:
     if let Some(grant) = pacing.grant.take_if(|_| !is_in_multi) {
         pacing.reserved.add(grant.get());
     }
-    // A long argument can share its memory with the value that it was stored as. Drop it before the next command changes that value.
+    // If the command has stored a long argument as a key's value, the two may share memory. Drop the argument before the next command
+    // changes that value.
     if cursor.long.is_some()
         && let Some(long) = cursor.long.take()
     {

@@ -47,7 +47,8 @@ pub(super) fn throttle_plan(
 /// No other client may run between dependent requests, such as an LRANGE and the LTRIM that follows it (`dependent.rs`). So the
 /// first request of a dependent range waits if any request in that range would, and the others are not checked here.
 pub(super) struct RequestThrottle {
-    /// Whether several requests were parsed together while writes are being throttled. Admission handles a single request.
+    /// Whether writes are being throttled and several requests were parsed together. A lone request needs no such check here, because
+    /// admission throttles it.
     throttles_writes: bool,
     /// The number of requests that have already been divided into dependent ranges.
     searched: usize,
