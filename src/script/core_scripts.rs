@@ -426,7 +426,13 @@ impl CoreScripts {
 
     /// Puts an interpreter back. If scripts were flushed in between, it is dropped.
     pub fn put_back(&self, kind: Kind, interpreter: Box<Interpreter>) {
-        *self.place(kind).borrow_mut() = Some(interpreter);
+        let substitute = self.place(kind).replace(Some(interpreter));
+        if kind == Kind::Eval && substitute.is_some() {
+            // While a script was over its time limit, the core has looked up other scripts, and has compiled them in a second
+            // interpreter. The first one lacks those, so no script counts as compiled any longer.
+            self.recent.borrow_mut().fill(None);
+            discard(substitute, self.compiled.take());
+        }
         self.follow_flush();
     }
 
@@ -465,6 +471,19 @@ mod tests {
         assert!((1..=RECENT).contains(&kept.count()));
         scripts.flush();
         assert!(names.iter().all(|body| core.find_recent(body).is_none()));
+    }
+
+    #[test]
+    fn a_script_that_is_compiled_while_another_runs_is_compiled_again_afterwards() {
+        let core = CoreScripts::new(Arc::new(Scripts::default()));
+        let running = core.take(Kind::Eval).unwrap();
+        let body = b"return 1";
+        let sha = core.load(body).unwrap();
+        core.remember(sha, core.find(&sha).unwrap().unwrap());
+        core.put_back(Kind::Eval, running);
+        assert!(core.find_recent(body).is_none());
+        assert!(core.compiled.borrow().is_empty());
+        assert!(core.find(&sha).unwrap().is_some());
     }
 
     #[test]
