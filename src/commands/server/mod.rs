@@ -7,7 +7,7 @@
 //! - `connection/`: connection commands: who the client is, which protocol and database it uses
 //! - `pubsub.rs`: publish and subscribe
 //! - `replication/`: replication: the commands of replicas and of operators
-//! - `scripting/`: scripts and functions: EVAL and its kin, SCRIPT, FCALL, FUNCTION
+//! - `scripting/`: scripts and functions: EVAL and its variants, SCRIPT, FCALL, FUNCTION
 //! - `sentinel.rs`: the commands of a Sentinel: SENTINEL, and the others that it serves
 //! - `transactions.rs`: transaction commands
 

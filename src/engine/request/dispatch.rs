@@ -210,7 +210,7 @@ impl Core {
             return Disposition::Next;
         }
         // A command that drops a large search index with its documents, or that deletes the keys of whole hash slots, stays in the input
-        // while the keys are deleted in steps. It is then admitted again.
+        // while the keys are deleted incrementally. It is then admitted again.
         if command.is_global()
             && let Some(disposition) =
                 self.defer_large_drop(connection, command, args)

@@ -10,7 +10,7 @@
 //!
 //! [`Core::run_input`] is the entry point. The functions of the stages follow it, and then their helpers. A *batch* holds the requests of
 //! one connection that need other shards, and a *group* holds the batches that travel together. If the plan has already admitted simple
-//! requests, they join the batch in one step, without `run_plan`. At the end of the event-loop iteration, the writes are logged and the
+//! requests, they join the batch together, without `run_plan`. At the end of the event-loop iteration, the writes are logged and the
 //! replies are sent. `engine/output/mod.rs` explains that second half, and follows a GET and a durable SET through both halves.
 //!
 //! Three concerns interrupt the stages. Each has its own file, and none affects an ordinary request on an unloaded server:
@@ -436,7 +436,7 @@ impl Core {
     }
 }
 
-/// Whether `count` requests that were admitted together can join the batch in one step. That skips `run_plan`, so it is allowed only
+/// Whether `count` requests that were admitted together can join the batch all at once. That skips `run_plan`, so it is allowed only
 /// if `run_plan` would have no memory to release, no output limit to check and no budget to enforce.
 #[inline(always)]
 fn may_join_at_once(connection: &Connection, cursor: &Cursor, count: usize) -> bool {
