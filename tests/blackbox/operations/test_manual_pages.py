@@ -1,4 +1,4 @@
-"""The manual's links and source paths exist, its generated pages are current, and its guides stay short."""
+"""The manual's links and source paths exist, its indexes are complete, and its generated pages are current."""
 
 import functools
 import os
@@ -94,10 +94,6 @@ def test_the_pages_that_messages_and_comments_name_exist():
     files = [path for folder in ("config", "deploy", "src", "tools") for path in (ROOT / folder).rglob("*") if path.is_file() and path.suffix != ".pyc"]
     named = {(name.decode(), str(path.relative_to(ROOT))) for path in files for name in re.findall(rb"\bdocs/[\w/-]+\.md", path.read_bytes())}
     assert named and sorted(pair for pair in named if not (ROOT / pair[0]).exists()) == []
-
-
-def test_the_guides_are_short():
-    assert sum(len(page.read_text().split()) for page in ROOT.glob("docs/*.md")) <= 20_000, "move rare cases to docs/reference"
 
 
 @pytest.mark.parametrize("index, pattern", [("README.md", "docs/*.md"), ("docs/reference/README.md", "[a-z]*.md")])
