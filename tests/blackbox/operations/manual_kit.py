@@ -37,12 +37,18 @@ def commands(page, heading=None, count=None):
     return lines
 
 
+def program_text(page, language):
+    """The only code block of a page in this language."""
+    [block] = (block for block_language, block in FENCE.findall((ROOT / page).read_text()) if block_language == language)
+    return block
+
+
 class Machine:
     """Runs the manual's commands with /etc and /var below a scratch directory, and with free ports."""
 
     SERVERS = ("slotwise", "redis-server", "tools/run.sh")
     # Anything else fails the test, so that an edit of the manual cannot install packages or stop the machine's services.
-    TOOLS = ("redis-cli", "valkey-cli", "slotwise-cli", "slotwise-dump", "cp", "curl", "find", "gzip", "mkdir", "printf", "until")
+    TOOLS = ("redis-cli", "redis-benchmark", "valkey-cli", "slotwise-cli", "slotwise-dump", "cp", "curl", "find", "gzip", "mkdir", "printf", "until")
 
     def __init__(self, root):
         self.root = root

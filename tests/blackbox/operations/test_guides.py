@@ -37,6 +37,11 @@ IN_TEST_MANUAL = {
     *(("persistence", heading) for heading in ("Creating a backup", "Restoring a backup", "Point-in-time restore")),
     *(("from-redis", heading) for heading in ("Offline migration", "Online migration", "With Sentinel", "Cluster migration", "Back to Redis")),
 }
+# The sections that test_first_guides.py runs.
+IN_TEST_FIRST_GUIDES = {
+    *(("getting-started", heading) for heading in ("Run the server", "Try JSON and search", "Open the dashboard", "Run redis-benchmark")),
+    *(("how-it-works", heading) for heading in ("What crossing shards costs", "When hash tags help")),
+}
 
 
 def example(page, heading):
@@ -52,7 +57,7 @@ def other_sections():
             heading = [None, *HEADING.findall(text[:block.start()])[1:]][-1]
             if block[1] == "sh" and f'example("{name}", "{heading}")' not in this_file:
                 found[name, heading] = None
-    return [section for section in found if section not in NOT_RUN and section not in IN_TEST_MANUAL]
+    return [section for section in found if section not in {*NOT_RUN, *IN_TEST_MANUAL, *IN_TEST_FIRST_GUIDES}]
 
 
 @pytest.mark.parametrize("page, heading", other_sections())
