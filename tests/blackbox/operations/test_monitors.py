@@ -197,7 +197,8 @@ def test_promtool_finds_nothing_but_names_that_are_the_exporters(servers):
 
 def test_what_the_documents_say_to_alert_on_works_for_several_servers():
     promtool = program("promtool")
-    text = (support.ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8").split("## What to alert on")[1].split("\n\n")[1]
+    section = (support.ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8").split("## What to alert on")[1]
+    text = next(block for block in section.split("\n\n") if block.startswith("|"))
     asked = [expression for line in text.splitlines()[2:] for expression in re.findall("`([^`]+)`", line.split("|")[1])]
     assert len(asked) >= 10, asked
     series = [f'{name}{{instance="{server}"}}' for name in sorted(set(re.findall(r"(?:redis|slotwise)_\w+", " ".join(asked)))) for server in ("a", "b")]
