@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs what the tests need: Debian packages, and Python packages, peers, Node.js and its clients, and monitoring agents under target/.
+# Installs what the tests need: Debian packages, and Python packages, peers, Node.js and its clients, Helm and monitoring agents under target/.
 # Only the Python packages are required. Tests that need something else that is missing are skipped, which fails the run in CI.
 #
 #   tools/install-test-deps.sh --python   only pytest and the other packages of target/venv
@@ -47,6 +47,16 @@ conda_program() {
     command -v micromamba >/dev/null 2>&1 || { say "$1 $2 is not installed: it needs micromamba" && return; }
     say "installing $1 $2 in $directory"
     timeout 300 micromamba create -q -y -p "$root/$directory" -c conda-forge "${4:-$1}=$2"
+}
+
+# For the tests of the Helm chart. tests/blackbox/operations/helm_kit.py and tools/manifests.sh know the directory.
+kubernetes_programs() {
+    packages="kubernetes-helm=4.2.0 kubernetes-client=1.34.3 kubernetes-server=1.34.3 etcd=3.4.16"
+    [ "$(cat target/kubernetes/packages 2>/dev/null)" != "$packages" ] || return 0
+    command -v micromamba >/dev/null 2>&1 || { say "Helm and the Kubernetes API server are not installed: they need micromamba" && return; }
+    say "installing Helm, kubectl, the Kubernetes API server and etcd in target/kubernetes"
+    # shellcheck disable=SC2086 # one word per package
+    timeout 300 micromamba create -q -y -p "$root/target/kubernetes" -c conda-forge $packages && echo "$packages" >target/kubernetes/packages
 }
 
 # node_is_at_least MAJOR_VERSION
@@ -97,6 +107,7 @@ install_missing chromium:chromium # separately: not every distribution has this 
 [ -n "${VALKEY9:-}" ] || conda_program valkey-server 9.1.0
 conda_program cargo-deny 0.19.0 target/cargo-deny
 conda_program actionlint 1.7.12 target/actionlint
+kubernetes_programs
 node_packages
 monitoring_agents
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy

@@ -26,7 +26,7 @@ jobs:
       options: --privileged --init # for io_uring, mounts and network namespaces
     steps:
       - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2 # installs Node.js 26, and the Redis 8 and Valkey peers
+      - uses: mamba-org/setup-micromamba@v2 # installs Node.js 26, Helm, a Kubernetes API server, and the Redis 8 and Valkey peers
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

@@ -1,16 +1,23 @@
+# Generated from deploy/helm/slotwise by tools/manifests.sh. Edit your own copy freely; in the repository, change the chart.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: slotwise-backups
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: { storage: 50Gi }
+    requests: { storage: "50Gi" }
 ---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: slotwise-backup
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   schedule: "0 * * * *"
   concurrencyPolicy: Forbid
@@ -18,31 +25,47 @@ spec:
     spec:
       backoffLimit: 3
       template:
+        metadata:
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/name: slotwise
+            app.kubernetes.io/instance: "slotwise"
         spec:
           restartPolicy: Never
+          automountServiceAccountToken: false
           securityContext:
+            fsGroup: 0
+            runAsGroup: 0
             runAsNonRoot: true
             runAsUser: 999
-            runAsGroup: 0
-            fsGroup: 0
-            seccompProfile: { type: RuntimeDefault }
+            seccompProfile:
+              type: RuntimeDefault
           containers:
             - name: backup
-              image: slotwise
-              # Keeps the newest 48. For a cluster, add "--cluster".
-              args: ["scheduled-backup.sh", "/backups", "48", "-u", "redis://slotwise:6379"]
-              env:
-                - name: REDISCLI_AUTH
-                  valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
-              resources:
-                requests: { cpu: 500m, memory: 64Mi }
-                limits: { memory: 256Mi }
+              image: "slotwise:latest"
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: { drop: [ALL] }
+              args:
+                - scheduled-backup.sh
+                - /backups
+                - "48" # how many of the newest backups to keep
+                - -u
+                - redis://slotwise:6379 # for a cluster, --cluster must follow
+              env:
+                - name: CLI_TLS_OPTIONS
+                  value: ""
+                - name: REDISCLI_AUTH
+                  valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
+              resources:
+                limits:
+                  memory: 256Mi
+                requests:
+                  cpu: 500m
+                  memory: 64Mi
               volumeMounts:
                 - { name: backups, mountPath: /backups }
           volumes:
             - name: backups
-              persistentVolumeClaim: { claimName: slotwise-backups }
+              persistentVolumeClaim: { claimName: "slotwise-backups" }

@@ -1,12 +1,16 @@
+# Generated from deploy/helm/slotwise by tools/manifests.sh. Edit your own copy freely; in the repository, change the chart.
 apiVersion: v1
 kind: Service
 metadata:
-  name: slotwise
-  labels: { app: slotwise }
+  name: "slotwise"
+  labels:
+    app: "slotwise"
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # nodes meet before the cluster is up
-  selector: { app: slotwise }
+  publishNotReadyAddresses: true # no server is ready until all have found each other
+  selector: { app: "slotwise" }
   ports:
     - { name: redis, port: 6379 }
     - { name: bus, port: 16379 }
@@ -15,35 +19,47 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: slotwise
+  name: "slotwise"
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app: slotwise }
+    matchLabels: { app: "slotwise" }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: slotwise
-  labels: { app: slotwise }
+  name: "slotwise"
+  labels:
+    app: "slotwise"
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  serviceName: slotwise
+  serviceName: "slotwise"
   replicas: 6 # run scale.sh before you change this
   podManagementPolicy: Parallel
   minReadySeconds: 10 # a restarted replica must have caught up before its primary stops
   selector:
-    matchLabels: { app: slotwise }
+    matchLabels: { app: "slotwise" }
   template:
     metadata:
-      labels: { app: slotwise }
+      labels:
+        app: "slotwise"
+        app.kubernetes.io/component: server
+        app.kubernetes.io/name: slotwise
+        app.kubernetes.io/instance: "slotwise"
     spec:
-      terminationGracePeriodSeconds: 120
+      terminationGracePeriodSeconds: 120 # long enough for a last save
+      automountServiceAccountToken: false
       securityContext:
+        fsGroup: 0
+        runAsGroup: 0
         runAsNonRoot: true
         runAsUser: 999
-        runAsGroup: 0
-        fsGroup: 0
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -51,18 +67,22 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: { app: slotwise }
+                  matchLabels: { app: "slotwise" }
       containers:
         - name: slotwise
-          image: slotwise
+          image: "slotwise:latest"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           args:
-            - --shards
+            - --shards # raise this together with the CPUs
             - "2"
             - --cluster-enabled
             - "yes"
             - --shutdown-on-sigterm # a primary hands over before it stops
             - failover
-            - --cluster-allow-replica-migration # scale.sh adds and removes the two pods of a group together
+            - --cluster-allow-replica-migration # scale.sh adds and removes a primary together with its replica
             - "no"
             - --cluster-announce-ip
             - $(IP)
@@ -70,32 +90,35 @@ spec:
             - $(POD).slotwise.$(NAMESPACE).svc
             - --appendonly
             - "yes"
-            - --protected-mode
+            - --protected-mode # other pods connect, so keep strangers out with a password or a NetworkPolicy
             - "no"
             - --http-port
             - "9121"
             - --http-bind
             - "*"
           env:
+            - name: NAMESPACE # clients are given the servers' names, and must resolve them in any namespace
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: NAMESPACE # clients in other namespaces must resolve the announced names
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: SLOTWISE_PASSWORD
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
+            - name: CLI_TLS_OPTIONS
+              value: ""
             - name: REDISCLI_AUTH
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: bus, containerPort: 16379 }
             - { name: metrics, containerPort: 9121 }
+          # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
           startupProbe:
             httpGet: { path: /health, port: metrics }
             periodSeconds: 5
             failureThreshold: 60
-          readinessProbe: # fails while the node loads its data or the cluster is down
+          readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 5
           livenessProbe:
@@ -103,43 +126,46 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: { cpu: "1", memory: 1Gi } # raise --shards together with the CPUs
-            limits: { memory: 2Gi }
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 1Gi
+          volumeMounts:
+            - { name: data, mountPath: /data }
+        # Pods come back with new addresses. A node that cannot reach all others looks up the first six by name, and introduces itself again.
+        - name: meet
+          image: "slotwise:latest"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: data, mountPath: /data }
-        # Pods come back with new addresses. A node that does not reach all others tells them its own again, by their names.
-        - name: meet
-          image: slotwise
           command:
             - sh
             - -uc
             - |
+              [ -n "${REDISCLI_AUTH:-}" ] || unset REDISCLI_AUTH # redis-cli would log in with the empty password
+              cli() { timeout 10 redis-cli -e ${CLI_TLS_OPTIONS:-} "$@"; }
               trap 'exit 0' TERM # PID 1 ignores a signal that it does not handle
               while sleep 10 & wait $!; do
-                  timeout 5 redis-cli cluster nodes | grep -q disconnected || continue
-                  for n in 0 1 2 3 4 5; do
-                      ip=$(getent hosts "slotwise-$n.slotwise" | cut -d ' ' -f 1)
-                      [ -z "$ip" ] || timeout 5 redis-cli cluster meet "$ip" 6379 >/dev/null
+                  cli cluster nodes | grep -q disconnected || continue
+                  for number in 0 1 2 3 4 5; do
+                      ip=$(getent hosts "slotwise-$number.slotwise" | cut -d ' ' -f 1)
+                      [ -z "$ip" ] || cli cluster meet "$ip" 6379 >/dev/null
                   done
               done
           env:
+            - name: CLI_TLS_OPTIONS
+              value: ""
             - name: REDISCLI_AUTH
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
           resources:
             requests: { cpu: 5m, memory: 8Mi }
-            limits: { memory: 32Mi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+            limits: { memory: 64Mi }
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 10Gi }
+          requests: { storage: "10Gi" }

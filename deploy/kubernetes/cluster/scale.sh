@@ -1,12 +1,13 @@
 #!/bin/sh
-# Scales the example ../cluster-lossless to a number of pods. The rebalancer moves the slots.
+# Scales a cluster of the Helm chart, or the example ../cluster-lossless, to a number of pods. The rebalancer moves the slots.
 # Pods 6 and 7 form one group, 8 and 9 the next, and so on. After an interruption, run the script again.
 set -eu
 
 INITIAL_PODS=6
 
 usage() {
-    echo "usage: $0 PODS [KUBECTL_OPTION...]   PODS is an even number, at least $INITIAL_PODS" >&2
+    echo "usage: $0 PODS [--name STATEFULSET] [KUBECTL_OPTION...]" >&2
+    echo "PODS is an even number, at least $INITIAL_PODS. The default name is slotwise." >&2
     exit 2
 }
 
@@ -14,6 +15,15 @@ case ${1:-} in '' | 0* | *[!0-9]* | *[13579]) usage ;; esac
 [ "$1" -ge $INITIAL_PODS ] || usage
 wanted=$1
 shift
+statefulset=slotwise
+case ${1:-} in
+--name=*) statefulset=${1#*=} && shift ;;
+--name)
+    [ $# -ge 2 ] || usage
+    statefulset=$2
+    shift 2
+    ;;
+esac
 options=$*
 
 kube() {
@@ -23,9 +33,10 @@ kube() {
 
 # cli POD ARGUMENT...: runs redis-cli in a pod. An error reply is a failure.
 cli() (
-    name=slotwise-$1
+    name=$statefulset-$1
     shift
-    kube exec "$name" -c slotwise -- redis-cli -e "$@"
+    # shellcheck disable=SC2016 # the variable belongs to the pod, where the chart sets it
+    kube exec "$name" -c slotwise -- sh -c 'exec redis-cli -e ${CLI_TLS_OPTIONS:-} "$@"' sh "$@"
 )
 
 # own POD EXPRESSION: an awk expression on the pod's own line of CLUSTER NODES.
@@ -51,7 +62,7 @@ retry() {
 join() {
     retry cli "$1" ping
     if is_alone "$1"; then
-        echo "Adding slotwise-$1"
+        echo "Adding $statefulset-$1"
         seed=$(address 0)
         cli "$1" cluster reset hard >/dev/null # a reused volume has an ID that the others were told to forget
         cli "$1" cluster rebalance weight 0 >/dev/null
@@ -97,23 +108,24 @@ remove() {
 
 is_balanced() { has_info 0 "cluster_size:$((wanted / 2))" && [ "$(status state)" = idle ]; }
 
-current=$(kube get statefulset slotwise -o 'jsonpath={.spec.replicas}')
+current=$(kube get statefulset "$statefulset" -o 'jsonpath={.spec.replicas}')
 if ! has_info 0 cluster_state:ok; then
-    echo "The cluster must be up. Check slotwise-0." >&2
+    echo "The cluster must be up. Check $statefulset-0." >&2
     exit 1
 elif ! cli 0 config get cluster-rebalance | grep -qx on; then
-    echo "The rebalancer is off. Turn it on, with lossless mode: kubectl apply -k deploy/kubernetes/cluster-lossless" >&2
+    echo "The rebalancer is off. With Helm, set cluster.rebalance=true." >&2
+    echo "Without Helm, turn it on together with lossless mode: kubectl apply -k deploy/kubernetes/cluster-lossless" >&2
     exit 1
 fi
 
-[ "$wanted" -le "$current" ] || kube scale statefulset slotwise --replicas "$wanted"
+[ "$wanted" -le "$current" ] || kube scale statefulset "$statefulset" --replicas "$wanted"
 for first in $(seq $INITIAL_PODS 2 $((wanted - 1))); do
     add_group "$first" $((first + 1))
 done
 
 surplus=$(seq "$wanted" $((current - 1)))
 if [ -n "$surplus" ]; then
-    echo "Draining slotwise-$wanted to slotwise-$((current - 1))"
+    echo "Draining $statefulset-$wanted to $statefulset-$((current - 1))"
     retry drain
     for pod in $surplus; do
         [ "$(role "$pod")" != replica ] || retry remove "$pod"
@@ -121,8 +133,9 @@ if [ -n "$surplus" ]; then
     for pod in $surplus; do
         retry remove "$pod"
     done
-    kube scale statefulset slotwise --replicas "$wanted"
+    kube scale statefulset "$statefulset" --replicas "$wanted"
 fi
 
 retry is_balanced
-echo "The cluster has $wanted pods. Set 'replicas: $wanted' in nodes.yaml before you apply it again."
+echo "The cluster has $wanted pods. With Helm, now upgrade the release with cluster.nodes=$wanted."
+echo "Without Helm, set 'replicas: $wanted' in nodes.yaml before you apply it again."

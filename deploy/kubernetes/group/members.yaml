@@ -1,12 +1,16 @@
+# Generated from deploy/helm/slotwise by tools/manifests.sh. Edit your own copy freely; in the repository, change the chart.
 apiVersion: v1
 kind: Service
 metadata:
-  name: slotwise
-  labels: { app: slotwise }
+  name: "slotwise"
+  labels:
+    app: "slotwise"
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # no member is ready until all have found each other
-  selector: { app: slotwise }
+  publishNotReadyAddresses: true # no server is ready until all have found each other
+  selector: { app: "slotwise" }
   ports:
     - { name: redis, port: 6379 }
     - { name: bus, port: 16379 }
@@ -16,43 +20,58 @@ apiVersion: v1
 kind: Service
 metadata:
   name: slotwise-sentinel
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  selector: { app: slotwise }
+  selector: { app: "slotwise" }
   ports:
     - { name: sentinel, port: 26379 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: slotwise
+  name: "slotwise"
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app: slotwise }
+    matchLabels: { app: "slotwise" }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: slotwise
-  labels: { app: slotwise }
+  name: "slotwise"
+  labels:
+    app: "slotwise"
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  serviceName: slotwise
+  serviceName: "slotwise"
   replicas: 3 # as many as --group-members lists
   podManagementPolicy: Parallel
   minReadySeconds: 30 # a restarted member may be the next primary, and DNS caches keep its old address for this long
   selector:
-    matchLabels: { app: slotwise }
+    matchLabels: { app: "slotwise" }
   template:
     metadata:
-      labels: { app: slotwise }
+      labels:
+        app: "slotwise"
+        app.kubernetes.io/component: server
+        app.kubernetes.io/name: slotwise
+        app.kubernetes.io/instance: "slotwise"
     spec:
-      terminationGracePeriodSeconds: 120
+      terminationGracePeriodSeconds: 120 # long enough for a last save
+      automountServiceAccountToken: false
       securityContext:
+        fsGroup: 0
+        runAsGroup: 0
         runAsNonRoot: true
         runAsUser: 999
-        runAsGroup: 0
-        fsGroup: 0
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -60,44 +79,51 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: { app: slotwise }
+                  matchLabels: { app: "slotwise" }
       containers:
         - name: slotwise
-          image: slotwise
+          image: "slotwise:latest"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           args:
-            - --shards
+            - --shards # raise this together with the CPUs
             - "2"
             - --appendonly
             - "yes"
             - --group-name
-            - jobs
+            - "jobs"
             - --group-members
             - slotwise-0.slotwise.$(NAMESPACE).svc
             - slotwise-1.slotwise.$(NAMESPACE).svc
             - slotwise-2.slotwise.$(NAMESPACE).svc
-            - --protected-mode
+            - --protected-mode # other pods connect, so keep strangers out with a password or a NetworkPolicy
             - "no"
             - --http-port
             - "9121"
             - --http-bind
             - "*"
           env:
-            - name: NAMESPACE # clients are given the members' names, and must resolve them in any namespace
+            - name: NAMESPACE # clients are given the servers' names, and must resolve them in any namespace
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: SLOTWISE_PASSWORD
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
+            - name: CLI_TLS_OPTIONS
+              value: ""
             - name: REDISCLI_AUTH
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: bus, containerPort: 16379 }
             - { name: sentinel, containerPort: 26379 }
             - { name: metrics, containerPort: 9121 }
+          # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
           startupProbe:
             httpGet: { path: /health, port: metrics }
             periodSeconds: 5
             failureThreshold: 60
-          readinessProbe: # fails until the member is in sync, so that a rolling update or an eviction waits for that
+          readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 5
           livenessProbe:
@@ -105,12 +131,11 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: { cpu: "1", memory: 1Gi } # raise --shards together with the CPUs
-            limits: { memory: 2Gi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 1Gi
           volumeMounts:
             - { name: data, mountPath: /data }
   volumeClaimTemplates:
@@ -119,4 +144,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 10Gi }
+          requests: { storage: "10Gi" }

@@ -1,34 +1,35 @@
-# The service "slotwise-primary", for clients that cannot ask a Sentinel. HAProxy forwards to the member whose /primary answers 200.
-# After a handover, writes get READONLY until its next check.
-#
-# A service cannot select that member by itself: its readiness probe would have to fail on the replicas, which stops rolling updates.
-apiVersion: v1
-kind: Service
+# Generated from deploy/helm/slotwise by tools/manifests.sh. Edit your own copy freely; in the repository, change the chart.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
 metadata:
-  name: slotwise-primary
+  name: slotwise-proxy
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  selector: { app: slotwise-proxy }
-  ports:
-    - { name: redis, port: 6379 }
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: slotwise-proxy }
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: slotwise-proxy
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 data:
   haproxy.cfg: |
     global
         maxconn 4000 # the default follows the limit of open files, which can be huge in a container
         nbthread 2
-
     resolvers cluster
         parse-resolv-conf
         accepted_payload_size 8192
         hold valid 1s
-
     listen primary
         bind :::6379 v4v6
-        mode tcp
+        mode tcp # TLS passes through to the server
         option tcpka
         retries 0 # a retry would wait for the old primary
         timeout connect 1s
@@ -42,32 +43,50 @@ data:
         server slotwise-1 "slotwise-1.slotwise.${NAMESPACE}.svc.${CLUSTER_DOMAIN}:6379"
         server slotwise-2 "slotwise-2.slotwise.${NAMESPACE}.svc.${CLUSTER_DOMAIN}:6379"
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
+# For clients that cannot ask a Sentinel. HAProxy forwards to the member whose /primary answers 200.
+# After a handover, writes get READONLY until its next check.
+#
+# A Service cannot select that member by itself: the readiness probe would have to fail on the replicas, which stops rolling updates.
+apiVersion: v1
+kind: Service
 metadata:
-  name: slotwise-proxy
+  name: slotwise-primary
+  labels:
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app: slotwise-proxy }
+  selector: { app: slotwise-proxy }
+  ports:
+    - { name: redis, port: 6379 }
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: slotwise-proxy
-  labels: { app: slotwise-proxy }
+  labels:
+    app: slotwise-proxy
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
   replicas: 2
   selector:
     matchLabels: { app: slotwise-proxy }
   template:
     metadata:
-      labels: { app: slotwise-proxy }
+      labels:
+        app: slotwise-proxy
+        app.kubernetes.io/component: proxy
+        app.kubernetes.io/name: slotwise
+        app.kubernetes.io/instance: "slotwise"
+      annotations:
+        checksum/configuration: "ec2224bd7fb31eb2bd3b3d8ec51d405fd691dbb27220e354e37df7cb146fcece" # HAProxy reads its configuration only at startup
     spec:
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 99
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -75,27 +94,30 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: { app: slotwise-proxy }
+                  matchLabels: { app: "slotwise-proxy" }
       containers:
         - name: haproxy
-          image: haproxy:3.2-alpine
+          image: "haproxy:3.2-alpine"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           env:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: CLUSTER_DOMAIN # HAProxy ignores the search list of resolv.conf
-              value: cluster.local
+              value: "cluster.local"
           ports:
             - { name: redis, containerPort: 6379 }
           readinessProbe:
             tcpSocket: { port: redis }
             initialDelaySeconds: 2 # until its first check, a replica counts as up too
           resources:
-            requests: { cpu: 100m, memory: 64Mi }
-            limits: { memory: 256Mi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 100m
+              memory: 64Mi
           volumeMounts:
             - { name: configuration, mountPath: /usr/local/etc/haproxy }
       volumes:

@@ -1,10 +1,14 @@
+# Generated from deploy/helm/slotwise by tools/manifests.sh. Edit your own copy freely; in the repository, change the chart.
 apiVersion: v1
 kind: Service
 metadata:
-  name: slotwise
-  labels: { app: slotwise }
+  name: "slotwise"
+  labels:
+    app: "slotwise"
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  selector: { app: slotwise }
+  selector: { app: "slotwise" }
   ports:
     - { name: redis, port: 6379 }
     - { name: metrics, port: 9121 }
@@ -12,42 +16,67 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: slotwise
-  labels: { app: slotwise }
+  name: "slotwise"
+  labels:
+    app: "slotwise"
+    app.kubernetes.io/name: slotwise
+    app.kubernetes.io/instance: "slotwise"
 spec:
-  serviceName: slotwise
+  serviceName: "slotwise"
   replicas: 1
   selector:
-    matchLabels: { app: slotwise }
+    matchLabels: { app: "slotwise" }
   template:
     metadata:
-      labels: { app: slotwise }
+      labels:
+        app: "slotwise"
+        app.kubernetes.io/component: server
+        app.kubernetes.io/name: slotwise
+        app.kubernetes.io/instance: "slotwise"
     spec:
       terminationGracePeriodSeconds: 120 # long enough for a last save
+      automountServiceAccountToken: false
       securityContext:
+        fsGroup: 0
+        runAsGroup: 0
         runAsNonRoot: true
         runAsUser: 999
-        runAsGroup: 0
-        fsGroup: 0
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: slotwise
-          image: slotwise
-          # Other pods connect, so protected mode is off: let a NetworkPolicy or the password of the Secret "slotwise" keep strangers out.
-          args: ["--shards", "2", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
+          image: "slotwise:latest"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          args:
+            - --shards # raise this together with the CPUs
+            - "2"
+            - --appendonly
+            - "yes"
+            - --protected-mode # other pods connect, so keep strangers out with a password or a NetworkPolicy
+            - "no"
+            - --http-port
+            - "9121"
+            - --http-bind
+            - "*"
           env:
             - name: SLOTWISE_PASSWORD
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
+            - name: CLI_TLS_OPTIONS
+              value: ""
             - name: REDISCLI_AUTH
-              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: metrics, containerPort: 9121 }
-          startupProbe: # a large data set takes its time: up to an hour
+          # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
+          startupProbe: # allows an hour for loading a large data set
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 10
             failureThreshold: 360
-          readinessProbe:
+          readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 5
           livenessProbe:
@@ -55,12 +84,11 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: { cpu: "1", memory: 1Gi } # raise --shards together with the CPUs
-            limits: { memory: 2Gi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 1Gi
           volumeMounts:
             - { name: data, mountPath: /data }
   volumeClaimTemplates:
@@ -69,4 +97,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 10Gi }
+          requests: { storage: "10Gi" }

@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-pytest.register_assert_rewrite("example_kit", "image_kit", "manual_kit", "packaging_kit", "web_kit")
+pytest.register_assert_rewrite("example_kit", "helm_kit", "image_kit", "manual_kit", "packaging_kit", "web_kit")
 
 
 @pytest.fixture(scope="module")

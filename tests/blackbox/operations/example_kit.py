@@ -36,9 +36,21 @@ def kustomize(example):
 
 
 def pod_of(workload):
-    """The pod of a StatefulSet, Job or CronJob. None for other objects."""
+    """The specification of the pod of a StatefulSet, Deployment, Job, CronJob or Pod. None for other objects."""
+    return template_of(workload).get("spec")
+
+
+def template_of(workload):
+    """The metadata and the specification of that pod. Empty for other objects."""
+    if workload["kind"] == "Pod":
+        return workload
     spec = workload.get("spec", {})
-    return spec.get("jobTemplate", {"spec": spec})["spec"].get("template", {}).get("spec")
+    return spec.get("jobTemplate", {"spec": spec})["spec"].get("template", {})
+
+
+def selects(selector, workload):
+    """Whether the pods of a workload have all the labels of a selector."""
+    return selector.items() <= template_of(workload).get("metadata", {}).get("labels", {}).items()
 
 
 class Example(ExitStack):
@@ -167,17 +179,26 @@ class Compose(Example):
 class Kubernetes(Example):
     """The key "password" of the Secret "slotwise" is the password. The namespace is "shop"."""
 
-    def up(self, *examples):
-        """Starts the pods, runs each Job and CronJob once, and waits until all pods are ready."""
-        objects = [one for example in examples for one in kustomize(example)]
+    def __init__(self, image, directory, password):
+        super().__init__(image, directory, password)
         self.pods = {}
+        self.secrets = {} if password is None else {"slotwise": {"password": password}}
+
+    def up(self, *examples):
+        """Applies directories of deploy/kubernetes."""
+        self.apply([one for example in examples for one in kustomize(example)])
+
+    def apply(self, objects):
+        """Starts the pods, runs each Job and CronJob once, and waits until all pods are ready."""
+        services = [one for one in objects if one["kind"] == "Service"]
         for one in objects:
             if one["kind"] == "StatefulSet":
-                service = one["spec"]["serviceName"]
+                domain = one["spec"]["serviceName"]
+                service_names = [service["metadata"]["name"] for service in services if selects(service["spec"]["selector"], one)]
                 for number in range(one["spec"]["replicas"]):
                     name = f"{one['metadata']['name']}-{number}"
                     self.pods[name] = pod_of(one)
-                    self.connect(name, self.new_address(), f"{name}.{service}", f"{name}.{service}.shop.svc", service)
+                    self.connect(name, self.new_address(), f"{name}.{domain}", f"{name}.{domain}.shop.svc", *service_names)
         for name in self.pods:
             self.start(name)
         self.run_jobs(objects, "Job")
@@ -191,25 +212,49 @@ class Kubernetes(Example):
     def run_jobs(self, objects, kind):
         for one in objects:
             if one["kind"] == kind:
-                name, pod = one["metadata"]["name"], pod_of(one)
-                self.connect(name, self.new_address())
-                self.finish(self.run_in(name, pod, pod["containers"][0]))
+                self.finish(self.start_once(one))
 
-    def run_in(self, name, pod, container):
+    def start_once(self, workload):
+        """Starts the only container of a Pod, a Job or a CronJob."""
+        name = workload["metadata"]["name"]
+        pod = pod_of(workload)
+        if name not in self.addresses:
+            self.connect(name, self.new_address())
+        [container] = pod["containers"]
+        return self.run_in(name, pod, container)
+
+    def environment(self, name, container):
         fields = {"metadata.name": name, "metadata.namespace": "shop", "status.podIP": self.addresses[name]}
         env = {}
         for variable in container.get("env", ()):
-            if field := variable["valueFrom"].get("fieldRef"):
+            if "value" in variable:
+                env[variable["name"]] = variable["value"]
+            elif field := variable["valueFrom"].get("fieldRef"):
                 env[variable["name"]] = fields[field["fieldPath"]]
             else:
-                assert variable["valueFrom"] == {"secretKeyRef": {"name": "slotwise", "key": "password", "optional": True}}
-                if self.password is not None:
-                    env[variable["name"]] = self.password
+                source = variable["valueFrom"]["secretKeyRef"]
+                if source["name"] in self.secrets or not source["optional"]:
+                    env[variable["name"]] = self.secrets[source["name"]][source["key"]]
+        return env
+
+    def directory_of(self, name, pod, volume_name):
+        """The directory that stands in for a volume of a pod. Its files belong to root and to group 0, which is the pods' fsGroup."""
+        volume = next((one for one in pod.get("volumes", ()) if one["name"] == volume_name), {})
+        directory = self.volume(f"{volume_name}-{name}", 0, 0o2775)
+        if secret := volume.get("secret"):
+            for key, text in self.secrets[secret["secretName"]].items():
+                if not (directory / key).exists():  # another container of the pod may be reading it
+                    (directory / key).write_text(text)
+                    (directory / key).chmod(secret.get("defaultMode", 0o644))
+        return directory
+
+    def run_in(self, name, pod, container):
+        env = self.environment(name, container)
 
         def expand(key):
             return [re.sub(r"\$\$|\$\((\w+)\)", lambda found: env.get(found[1], found[0]) if found[1] else "$", word) for word in container.get(key, ())]
 
-        volumes = {mount["mountPath"]: self.volume(f"{mount['name']}-{name}", 0, 0o2775) for mount in container.get("volumeMounts", ())}
+        volumes = {mount["mountPath"]: self.directory_of(name, pod, mount["name"]) for mount in container.get("volumeMounts", ())}
         return self.run(name, volumes, expand("args"), env, entrypoint=expand("command"), uid=pod["securityContext"]["runAsUser"])
 
     def start(self, name):

@@ -15,7 +15,7 @@ import programs
 import pytest
 import support
 from cluster_kit import SLOTS, Load, address, ask, cli, fail_over, is_ok, is_primary, lines, ready, shut_down
-from example_kit import DEPLOY, documents, kustomize, pod_of
+from example_kit import DEPLOY, documents, kustomize, pod_of, selects
 from lossless_kit import LOSSLESS, PATIENT, wait_until_in_sync
 from rebalance_kit import QUICK, Counters, slots_of
 from support import wait_until
@@ -168,7 +168,7 @@ def test_the_services_of_the_kubernetes_group_lead_to_its_members():
     objects = kustomize("group")
     named = {(one["kind"], one["metadata"]["name"]): one for one in objects}
     for service in (one["spec"] for one in objects if one["kind"] == "Service"):
-        [selected] = [one for one in objects if pod_of(one) and one["spec"]["template"]["metadata"]["labels"] == service["selector"]]
+        [selected] = [one for one in objects if pod_of(one) and selects(service["selector"], one)]
         assert {port["port"] for port in service["ports"]} <= {port["containerPort"] for port in pod_of(selected)["containers"][0]["ports"]}
     assert named["Service", "slotwise"]["spec"]["publishNotReadyAddresses"], "the group forms before any member is ready"
     members = named["StatefulSet", "slotwise"]["spec"]
@@ -191,7 +191,7 @@ shift 2
 case $1 in
 get) cat replicas ;;
 scale) echo "$5" >replicas ;;
-exec) port=$(cat "$2.port"); shift 6; exec redis-cli -p "$port" "$@" ;;
+exec) port=$(cat "$2.port"); shift 5; CLI_TLS_OPTIONS="-p $port" exec "$@" ;; # the variable adds options to redis-cli
 esac
 """
 

@@ -1,0 +1,82 @@
+{{- if .Values.backup.enabled }}
+{{- $name := include "slotwise.name" . }}
+{{- $backup := .Values.backup }}
+{{- $tlsOptions := include "slotwise.tlsOptions" . | splitList " " | compact }}
+{{- if not $backup.existingClaim -}}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ include "slotwise.backupClaim" . }}
+  labels:
+    {{- include "slotwise.labels" . | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep } # the backups outlive the release
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $backup.className }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: { storage: {{ quote $backup.size }} }
+---
+{{- end }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-backup
+  labels:
+    {{- include "slotwise.labels" . | nindent 4 }}
+spec:
+  schedule: {{ quote $backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/component: backup
+            {{- include "slotwise.podLabels" . | nindent 12 }}
+        spec:
+          restartPolicy: Never
+          {{- include "slotwise.imagePodFields" . | nindent 10 }}
+          containers:
+            - name: backup
+              {{- include "slotwise.containerFields" . | nindent 14 }}
+              args:
+                {{- if eq .Values.mode "group" }}
+                # The primary is backed up, because a replica may be out of date.
+                - sh
+                - -euc
+                - |
+                  {{- include "slotwise.scriptPreamble" . | nindent 18 }}
+                  {{- include "slotwise.findPrimary" . | nindent 18 }}
+                  exec scheduled-backup.sh /backups {{ int $backup.keep }} -h "$primary" $CLI_TLS_OPTIONS
+                {{- else }}
+                - scheduled-backup.sh
+                - /backups
+                - {{ int $backup.keep | quote }} # how many of the newest backups to keep
+                - -u
+                - {{ empty $tlsOptions | ternary "redis" "rediss" }}://{{ $name }}:6379 # for a cluster, --cluster must follow
+                {{- if eq .Values.mode "cluster" }}
+                - --cluster
+                {{- end }}
+                {{- range $tlsOptions }}
+                - {{ . }}
+                {{- end }}
+                {{- end }}
+              env:
+                {{- include "slotwise.clientEnvironment" . | nindent 16 }}
+              resources:
+                {{- toYaml $backup.resources | nindent 16 }}
+              volumeMounts:
+                - { name: backups, mountPath: /backups }
+                {{- if .Values.tls.existingSecret }}
+                {{- include "slotwise.tlsMount" . | nindent 16 }}
+                {{- end }}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: { claimName: {{ include "slotwise.backupClaim" . | quote }} }
+            {{- if .Values.tls.existingSecret }}
+            {{- include "slotwise.tlsVolume" . | nindent 12 }}
+            {{- end }}
+{{- end }}

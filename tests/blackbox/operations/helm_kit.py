@@ -1,0 +1,156 @@
+"""Runs Helm on the chart, and a Kubernetes API server on loopback to install it into."""
+
+import json
+import os
+import secrets
+import subprocess
+from contextlib import ExitStack
+
+import programs
+import yaml
+from example_kit import DEPLOY
+from support import ROOT, free_port, wait_until
+from tls_kit import openssl
+
+CHART = DEPLOY / "helm/slotwise"
+MODES = ["single", "group", "cluster"]
+# Values that turn on every optional object and field of the chart.
+EVERYTHING = {
+    "auth": {"existingSecret": "credentials", "passwordKey": "redis-password"},
+    "tls": {"existingSecret": "certificate"},
+    "backup": {"enabled": True, "className": "cheap"},
+    "monitoring": {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}},
+    "storage": {"className": "fast"},
+    "image": {"repository": "registry.example:5000/slotwise", "pullPolicy": "Always"},
+    "imagePullSecrets": [{"name": "registry"}],
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+    "serviceAccountName": "default",
+    "priorityClassName": "system-cluster-critical",
+    "podLabels": {"team": "007"},
+    "podAnnotations": {"note": "yes"},
+    "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}],
+    "extraVolumes": [{"name": "users", "secret": {"secretName": "users"}}],
+    "extraVolumeMounts": [{"name": "users", "mountPath": "/etc/users"}],
+    "directives": ["include /etc/users/users.conf"],
+}
+
+
+def program(name):
+    return programs.require(ROOT / "target/kubernetes/bin" / name)
+
+
+def run(name, *arguments, text=None, kubeconfig=os.devnull):
+    """Runs helm or kubectl without the user's environment, so that neither can reach a Kubernetes cluster of the user's."""
+    environment = {"KUBECONFIG": str(kubeconfig), "HOME": os.path.dirname(kubeconfig) if kubeconfig != os.devnull else "/nonexistent"}
+    return subprocess.run([program(name), *map(str, arguments)], input=text, env=environment, capture_output=True, text=True, timeout=300)
+
+
+def output_of(done):
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def error_of(done):
+    assert done.returncode != 0, done.stdout
+    return done.stderr
+
+
+def objects_in(text):
+    return [document for document in yaml.safe_load_all(text) if document]
+
+
+def template(values, *options, release="cache"):
+    """The result of `helm template`, in the namespace "shop". By default the objects' names start with "cache-slotwise"."""
+    return run("helm", "template", release, CHART, "--namespace", "shop", "--values", "-", *options, text=json.dumps(values))
+
+
+def render(values, *options, release="cache"):
+    """All objects of the chart, including its hooks."""
+    return objects_in(output_of(template(values, *options, release=release)))
+
+
+def hook_of(one):
+    return one["metadata"].get("annotations", {}).get("helm.sh/hook")
+
+
+def only(objects, kind):
+    [found] = [one for one in objects if one["kind"] == kind]
+    return found
+
+
+class ApiServer(ExitStack):
+    """kube-apiserver and its etcd. There are no controllers and no kubelet, so it validates and stores objects, but runs no pod."""
+
+    def __init__(self, directory):
+        super().__init__()
+        self.dir = directory
+        self.kubeconfig = directory / "kubeconfig"
+
+    def start(self):
+        etcd_url = f"http://127.0.0.1:{free_port()}"
+        peer_url = f"http://127.0.0.1:{free_port()}"
+        port = free_port()
+        token = secrets.token_hex()
+        key = self.dir / "service-accounts.key"
+        openssl("ecparam", "-genkey", "-name", "prime256v1", "-noout", "-out", key)
+        (self.dir / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
+        self.kubeconfig.touch(mode=0o600)
+        self.kubeconfig.write_text(json.dumps({
+            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "clusters": [{"name": "test", "cluster": {"server": f"https://127.0.0.1:{port}", "certificate-authority": "apiserver.crt"}}],
+            "users": [{"name": "test", "user": {"token": token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        }))
+        self.spawn("etcd", f"--data-dir={self.dir}/etcd", f"--listen-client-urls={etcd_url}", f"--advertise-client-urls={etcd_url}",
+                   f"--listen-peer-urls={peer_url}", f"--initial-advertise-peer-urls={peer_url}", f"--initial-cluster=default={peer_url}",
+                   "--unsafe-no-fsync")
+        server = self.spawn("kube-apiserver", f"--etcd-servers={etcd_url}", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+                            f"--secure-port={port}", f"--cert-dir={self.dir}", f"--token-auth-file={self.dir}/tokens.csv",
+                            "--authorization-mode=RBAC", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16",
+                            "--service-account-issuer=https://127.0.0.1", f"--service-account-key-file={key}",
+                            f"--service-account-signing-key-file={key}")
+
+        def is_ready():
+            assert server.poll() is None, (self.dir / "kube-apiserver.log").read_text()[-2000:]
+            return run("kubectl", "get", "--raw", "/readyz", kubeconfig=self.kubeconfig).returncode == 0
+        wait_until(is_ready, 180, "the API server")
+
+    def spawn(self, name, *arguments):
+        with (self.dir / f"{name}.log").open("w") as log:
+            process = subprocess.Popen([program(name), *arguments], env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.callback(process.wait)
+        self.callback(process.kill)
+        return process
+
+
+class Namespace:
+    """A new namespace that enforces the restricted Pod Security level."""
+
+    def __init__(self, api_server):
+        self.kubeconfig = api_server.kubeconfig
+        self.name = f"test-{secrets.token_hex(4)}"
+        labels = {"pod-security.kubernetes.io/enforce": "restricted", "pod-security.kubernetes.io/enforce-version": "latest"}
+        output_of(self.create([
+            {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.name, "labels": labels}},
+            {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}},  # a controller would create this
+        ]))
+
+    def kubectl(self, *arguments, text=None):
+        return run("kubectl", "--namespace", self.name, *arguments, text=text, kubeconfig=self.kubeconfig)
+
+    def create(self, objects, *options):
+        return self.kubectl("create", "--filename", "-", *options, text=yaml.safe_dump_all(objects))
+
+    def get(self, kinds):
+        return json.loads(output_of(self.kubectl("get", kinds, "--output", "json")))["items"]
+
+    def helm(self, *arguments, text=None):
+        return run("helm", "--namespace", self.name, *arguments, text=text, kubeconfig=self.kubeconfig)
+
+    def install(self, values, *options, release="cache"):
+        return self.helm("install", release, CHART, "--values", "-", *options, text=json.dumps(values))
+
+    def upgrade(self, values, release="cache"):
+        """Leaves out the hooks, because their pods would never run here."""
+        return self.helm("upgrade", release, CHART, "--values", "-", "--no-hooks", text=json.dumps(values))

@@ -1,0 +1,154 @@
+"""A real Kubernetes API server accepts the Helm chart and the generated manifests, and their upgrades, at the restricted Pod Security level.
+
+No pod runs here. test_helm_containers.py runs the containers.
+"""
+
+import copy
+import tempfile
+from pathlib import Path
+
+import pytest
+import support
+from example_kit import DEPLOY, pod_of, template_of
+from helm_kit import EVERYTHING, MODES, ApiServer, Namespace, error_of, objects_in, only, output_of
+
+MANIFESTS_OF_0_5_0 = support.ROOT / "tests/blackbox/stored/kubernetes-0.5.0"
+WORKLOADS = "statefulsets,deployments,jobs,cronjobs"
+# Stands in for the definition that the Prometheus operator installs. It accepts any fields.
+SERVICE_MONITORS = {
+    "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
+    "spec": {
+        "group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "versions": [{"name": "v1", "served": True, "storage": True,
+                      "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}],
+    },
+}
+
+
+@pytest.fixture(scope="module")
+def api_server():
+    with tempfile.TemporaryDirectory(prefix="kubernetes-", dir=support.scratch_root()) as directory, ApiServer(Path(directory)) as server:
+        server.start()
+        namespace = Namespace(server)
+        output_of(namespace.create([SERVICE_MONITORS]))
+        support.wait_until(lambda: namespace.kubectl("get", "servicemonitors").returncode == 0, 60, "the definition of ServiceMonitor")
+        yield server
+
+
+@pytest.fixture
+def namespace(api_server):
+    return Namespace(api_server)
+
+
+def pod_for(workload):
+    """The Pod that a controller would create. Pod Security admission refuses only Pods, not the objects that hold their templates."""
+    template = copy.deepcopy(template_of(workload))
+    for claim in workload["spec"].get("volumeClaimTemplates", ()):
+        name = claim["metadata"]["name"]
+        template["spec"].setdefault("volumes", []).append({"name": name, "persistentVolumeClaim": {"claimName": name}})
+    metadata = template.get("metadata", {}) | {"name": workload["metadata"]["name"]}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}
+
+
+def check_admission(namespace, workloads):
+    created = output_of(namespace.create(map(pod_for, workloads), "--dry-run=server"))
+    assert len(created.splitlines()) == len(workloads) > 0
+
+
+def check_release(namespace):
+    """The hooks of the release are valid, and all of its pods are admitted."""
+    hooks = objects_in(output_of(namespace.helm("get", "hooks", "cache")))
+    output_of(namespace.create(hooks, "--dry-run=server"))
+    check_admission(namespace, namespace.get(WORKLOADS) + hooks)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_release_is_installed_upgraded_rolled_back_and_uninstalled(namespace, mode):
+    storage = {"mode": mode, "storage": EVERYTHING["storage"]}
+    notes = output_of(namespace.install(storage))
+    assert f".{namespace.name}.svc:" in notes and "NONE" in notes
+    check_release(namespace)
+
+    for tag in ("first", "second"):  # the second upgrade changes the pods of existing Jobs
+        notes = output_of(namespace.upgrade(EVERYTHING | storage | {"image": {"tag": tag}}))
+    assert "in the Secret credentials" in notes
+    images = {container["image"] for workload in namespace.get("statefulsets,jobs,cronjobs") for container in pod_of(workload)["containers"]}
+    assert images == {"slotwise:second"}
+    assert len(namespace.get("servicemonitors")) == 1
+    check_release(namespace)
+
+    output_of(namespace.helm("rollback", "cache", "2", "--no-hooks"))
+    assert pod_of(only(namespace.get("statefulsets"), "StatefulSet"))["containers"][0]["image"] == "slotwise:first"
+
+    output_of(namespace.helm("uninstall", "cache"))
+    left = namespace.get(f"{WORKLOADS},services,configmaps,secrets,poddisruptionbudgets,persistentvolumeclaims,servicemonitors")
+    assert [one["metadata"]["name"] for one in left] == ["cache-slotwise-backups"]
+
+
+def test_the_namespace_refuses_a_pod_that_runs_as_root(namespace):
+    output_of(namespace.install({"storage": {"enabled": False}, "podSecurityContext": {"runAsUser": 0}}))
+    [servers] = namespace.get("statefulsets")
+    assert 'violates PodSecurity "restricted' in error_of(namespace.create([pod_for(servers)], "--dry-run=server"))
+
+
+def test_an_upgrade_that_would_harm_the_servers_changes_nothing(namespace):
+    releases = {mode: f"{mode}-{'x' * (35 - len(mode))}" for mode in MODES}  # with "-slotwise", the longest names that the chart accepts
+    for mode, release in releases.items():
+        output_of(namespace.install({"mode": mode, "backup": {"enabled": True}}, release=release))
+    before = namespace.get(WORKLOADS)
+    for mode, values, message in [
+        ("single", {"mode": "group"}, "cannot change to mode group"),
+        ("group", {"mode": "cluster"}, "cannot change to mode cluster"),
+        ("cluster", {"mode": "single"}, "cannot change to mode single"),
+        ("single", {"storage": {"size": "20Gi"}}, "Enlarge the volumes"),
+        ("single", {"storage": {"className": "fast"}}, "Enlarge the volumes"),
+        ("single", {"storage": {"enabled": False}}, "Enlarge the volumes"),
+        ("group", {"group": {"members": 5}}, "cannot change group.members"),
+        ("group", {"group": {"name": "other"}}, "cannot change group.name"),
+        ("cluster", {"cluster": {"nodes": 8}}, f"scale.sh 8 --name {releases['cluster']}-slotwise -n {namespace.name}"),
+    ]:
+        assert message in error_of(namespace.upgrade({"mode": mode} | values, release=releases[mode]))
+    assert namespace.get(WORKLOADS) == before
+
+
+def test_an_upgrade_follows_the_size_that_scale_sh_has_set(namespace):
+    output_of(namespace.install({"mode": "cluster"}))
+    for old, new in ((6, 8), (8, 6)):
+        output_of(namespace.kubectl("scale", "statefulset", "cache-slotwise", "--replicas", new))  # as the script does
+        assert f"has {new} pods, but cluster.nodes is {old}" in error_of(namespace.upgrade({"mode": "cluster", "cluster": {"nodes": old}}))
+        output_of(namespace.upgrade({"mode": "cluster", "cluster": {"nodes": new}}))
+        assert only(namespace.get("statefulsets"), "StatefulSet")["spec"]["replicas"] == new
+
+
+def test_the_storage_size_changes_once_the_stateful_set_is_deleted(namespace):
+    output_of(namespace.install({}))
+    output_of(namespace.upgrade({"storage": {"size": "10240Mi"}}))  # the same size
+    output_of(namespace.kubectl("delete", "statefulset", "cache-slotwise"))  # --cascade=orphan would wait for a controller
+    output_of(namespace.upgrade({"storage": {"size": "20Gi"}}))
+    [claim] = only(namespace.get("statefulsets"), "StatefulSet")["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["resources"]["requests"] == {"storage": "20Gi"}
+
+
+@pytest.mark.parametrize("example", ["single", "group", "cluster", "cluster-lossless", "backup"])
+def test_the_manifests_update_an_installation_of_0_5_0(namespace, example):
+    def identities():
+        objects = namespace.get("statefulsets,deployments,cronjobs,services,configmaps,poddisruptionbudgets,persistentvolumeclaims")
+        return {(one["kind"], one["metadata"]["name"], one["metadata"]["uid"]) for one in objects}
+
+    def arguments():
+        return [pod_of(workload)["containers"][0].get("args") for workload in namespace.get(WORKLOADS)]
+
+    output_of(namespace.kubectl("apply", "--filename", MANIFESTS_OF_0_5_0 / f"{example}.yaml"))
+    old_identities = identities()
+    old_arguments = arguments()
+    output_of(namespace.kubectl("delete", "jobs", "--all"))  # as Kubernetes does a minute after the Job has finished
+    output_of(namespace.kubectl("apply", "--kustomize", DEPLOY / "kubernetes" / example))
+    assert identities() == old_identities
+    assert arguments() == old_arguments
+    check_admission(namespace, namespace.get(WORKLOADS))
+
+
+def test_the_example_with_sentinels_is_admitted(namespace):
+    output_of(namespace.kubectl("apply", "--kustomize", DEPLOY / "kubernetes/replicas"))
+    output_of(namespace.kubectl("apply", "--filename", DEPLOY / "kubernetes/monitoring-password.yaml"))
+    check_admission(namespace, namespace.get(WORKLOADS))

@@ -1,0 +1,201 @@
+"""The containers of the Helm chart work in each mode, with a password and TLS. crun runs them in place of a kubelet."""
+
+import base64
+import gzip
+import os
+import shlex
+import subprocess
+
+import pytest
+from example_kit import DEPLOY, Kubernetes
+from helm_kit import hook_of, only, render
+from lossless_kit import PATIENT
+from support import WAIT_SECONDS_MIN, wait_until
+from tls_kit import Authority
+
+pytestmark = pytest.mark.root
+
+NAME = "cache-slotwise"
+PASSWORD = "--two words \"a\" 'b' $HOME $(POD) $$ `c` \\x41 * #ä"
+SECURE = {"auth": {"existingSecret": "credentials", "passwordKey": "redis-password"}, "tls": {"existingSecret": "certificate"}}
+# Timeouts that suit a busy machine, and no delays that only slow the tests down.
+TIMING = [" ".join(PATIENT).removeprefix("--"), "repl-diskless-sync-delay 0"]
+
+
+class Release(Kubernetes):
+    """The release "cache" of the chart, with the Secrets that SECURE names."""
+
+    def __init__(self, image, directory, values):
+        super().__init__(image, directory, PASSWORD)
+        self.values = values
+        self.objects = render(values)
+        authority = Authority(directory)
+        certificate, key = authority.sign("server", extensions=f"subjectAltName=DNS:{NAME}.shop.svc,DNS:*.{NAME}.shop.svc")
+        files = {"ca.crt": authority.certificate, "tls.crt": certificate, "tls.key": key}
+        self.secrets = {"credentials": {"redis-password": PASSWORD}, "certificate": {name: path.read_text() for name, path in files.items()}}
+
+    def install(self):
+        self.apply([one for one in self.objects if not hook_of(one) and one["kind"] != "CronJob"])
+
+    def cli(self, name, *words):
+        return self.containers[name].execute("sh", "-c", 'exec redis-cli $CLI_TLS_OPTIONS "$@"', "sh", *words).stdout.strip()
+
+    def outcome(self, workload):
+        """The exit status and the log of a Pod or Job."""
+        container = self.start_once(workload)
+        return container.process.wait(2 * WAIT_SECONDS_MIN), container.log
+
+    def helm_test(self):
+        return self.outcome(only(self.objects, "Pod"))
+
+    def check_size(self, values):
+        """The outcome of the hook that precedes an upgrade to other values."""
+        [hook] = [one for one in render(self.values | values) if hook_of(one) == "pre-upgrade,pre-rollback"]
+        return self.outcome(hook)
+
+    def back_up(self):
+        """Runs the CronJob once. Returns the backup, which is a file or a directory."""
+        self.run_jobs(self.objects, "CronJob")
+        [backup] = (self.dir / f"backups-{NAME}-backup").glob("slotwise-*")
+        return backup
+
+    def check_that_it_is_closed(self, pod, port=6379):
+        container = self.containers[pod]
+        assert container.shell(f"env -u REDISCLI_AUTH redis-cli $CLI_TLS_OPTIONS -p {port} ping").startswith("NOAUTH")
+        assert container.shell(f"redis-cli -p {port} ping") == "", "a client without TLS"
+        assert container.shell(f"redis-cli --tls --cacert /tls/ca.crt -p {port} ping") == "", "a client without a certificate"
+
+
+def scrape(release, pod):
+    """Fetches the metrics of a pod with the ServiceMonitor's settings. Like Prometheus, it verifies the name in the certificate."""
+    def secret(source):
+        return release.secrets[source["name"]][source["key"]]
+
+    def file(source):
+        path = release.dir / f"scrape-{source['key']}"
+        path.write_text(secret(source))
+        return path
+
+    user = only(release.objects, "Secret")
+    release.secrets[user["metadata"]["name"]] = user["stringData"]
+    [endpoint] = only(release.objects, "ServiceMonitor")["spec"]["endpoints"]
+    login = f"{secret(endpoint['basicAuth']['username'])}:{secret(endpoint['basicAuth']['password'])}"
+    tls = endpoint["tlsConfig"]
+    return subprocess.check_output([
+        "ip", "netns", "exec", release.namespaces[pod], "curl", "--silent", "--show-error", "--noproxy", "*",
+        "--cacert", file(tls["ca"]["secret"]), "--cert", file(tls["cert"]["secret"]), "--key", file(tls["keySecret"]),
+        "--header", f"Authorization: Basic {base64.b64encode(login.encode()).decode()}",
+        "--resolve", f"{tls['serverName']}:9121:{release.addresses[pod]}", f"{endpoint['scheme']}://{tls['serverName']}:9121/metrics",
+    ], text=True, timeout=WAIT_SECONDS_MIN)
+
+
+def test_a_single_server_takes_its_settings_and_is_tested_scraped_and_backed_up(image, scratch):
+    pod = f"{NAME}-0"
+    text = "$(CLI_TLS_OPTIONS) $$ # 'ä': <yes>"
+    values = SECURE | {
+        "resources": {"requests": {"cpu": "1500m"}, "limits": {"memory": "512Mi"}},
+        "directives": ["maxmemory-policy allkeys-lru", f'masteruser "{text}"', "appendonly no", "save 60 1000"],
+        "backup": {"enabled": True}, "monitoring": {"serviceMonitor": {"enabled": True}},
+    }
+    with Release(image, scratch, values) as release:
+        release.install()
+        release.check_that_it_is_closed(pod)
+        expected = {"shards": "2", "maxmemory": str(283 << 20), "maxmemory-policy": "allkeys-lru", "masteruser": text, "appendonly": "no"}
+        assert {name: release.cli(pod, "config", "get", name).splitlines()[1] for name in expected} == expected
+        assert release.helm_test()[0] == 0
+        assert release.cli(pod, "dbsize") == "0", "the test removes its key"
+        assert "\nredis_up 1" in scrape(release, pod)
+        assert release.cli(pod, "set", "key", "precious") == "OK"
+        assert b"precious" in gzip.decompress(release.back_up().read_bytes())
+
+        release.secrets["credentials"]["redis-password"] = "wrong"
+        status, log = release.helm_test()
+        assert status == 1 and "FAILED" in log and "WRONGPASS" in log
+
+
+def test_a_cache_without_storage_or_a_password_writes_no_file(image, scratch):
+    pod = f"{NAME}-0"
+    with Release(image, scratch, {"storage": {"enabled": False}}) as release:
+        release.install()
+        assert release.helm_test()[0] == 0
+        assert release.cli(pod, "set", "key", "value") == "OK"
+        assert release.containers[pod].stop() == 0
+    assert [path.name for path in (scratch / f"data-{pod}").iterdir() if path.suffix != ".lock"] == []
+
+
+def test_a_group_fails_over_and_is_tested_and_backed_up(image, scratch):
+    with Release(image, scratch, SECURE | {"mode": "group", "directives": TIMING, "backup": {"enabled": True}}) as release:
+        def primary_that_accepts(value):
+            return next((pod for pod in release.pods if release.cli(pod, "set", value, value) == "OK"), None)
+
+        release.install()
+        for port in (6379, 26379):
+            release.check_that_it_is_closed(f"{NAME}-0", port)
+        old = wait_until(lambda: primary_that_accepts("before"), 30, "a primary")
+        wait_until(lambda: "group_members_in_sync:3" in release.cli(old, "info", "group"), 30, "three copies")
+        release.containers[old].stop("KILL")
+        new = wait_until(lambda: primary_that_accepts("after"), 60, "a failover")
+        assert release.helm_test()[0] == 1, "a member is down"
+        release.start(old)
+        release.wait_until_healthy(old)
+
+        with release.hosts.open("a") as hosts:  # HAProxy's image is not available here, so its name leads straight to the primary
+            print(release.addresses[new], f"{NAME}-primary", file=hosts)
+        status, log = release.helm_test()
+        assert status == 0, log
+        backup = gzip.decompress(release.back_up().read_bytes())
+        assert b"before" in backup and b"after" in backup
+
+
+def write_kubectl(release, directory):
+    """Writes a stand-in for kubectl that runs commands in the containers of the release, and keeps the number of pods in a file."""
+    commands = {pod: [*map(str, release.containers[pod].crun), "exec", "test"] for pod in release.pods}
+    branches = "\n".join(f'"exec {pod}") shift 5; exec {shlex.join(command)} "$@" ;;' for pod, command in commands.items())
+    (directory / "replicas").write_text(str(len(release.pods)))
+    (directory / "kubectl").write_text(f"""#!/bin/sh -e
+[ "$1 $2" = "-n shop" ]
+shift 2
+case "$1 $2" in
+"get statefulset") [ "$3" = {NAME} ]; cat {shlex.quote(str(directory))}/replicas ;;
+"scale statefulset") [ "$3" = {NAME} ]; echo "$5" >{shlex.quote(str(directory))}/replicas ;;
+{branches}
+*) exit 1 ;;
+esac
+""")
+    (directory / "kubectl").chmod(0o755)
+
+
+def test_a_cluster_forms_in_pairs_and_is_tested_backed_up_and_scaled_in(image, scratch):
+    directives = [*TIMING, "cluster-rebalance-interval 500", "cluster-rebalance-cpu-threshold 100", "cluster-ping-interval 500"]
+    values = SECURE | {"mode": "cluster", "cluster": {"nodes": 8}, "directives": directives, "backup": {"enabled": True}}
+    with Release(image, scratch, values) as release:
+        release.install()
+        pods = list(release.pods)
+        release.check_that_it_is_closed(pods[0])
+        for pod in pods:
+            wait_until(lambda: "cluster_lossless_in_sync:1" in release.cli(pod, "cluster", "info"), 60, f"{pod} to be in sync")
+        for primary, replica in zip(pods[::2], pods[1::2]):
+            assert f"master_host:{release.addresses[primary]}" in release.cli(replica, "info", "replication").split()
+        assert "myself" in release.cli(f"{pods[0]}/meet", "cluster", "nodes")
+        assert f".{NAME}.shop.svc:6379" in release.cli(pods[1], "set", "key", "value"), "a redirection names a host that the certificate covers"
+        release.run_jobs([one for one in release.objects if not hook_of(one)], "Job")  # as after an upgrade
+        status, log = release.helm_test()
+        assert status == 0, log
+
+        keys = [f"key-{number}" for number in range(12)]
+        for key in keys:
+            assert release.cli(pods[0], "-c", "set", key, key) == "OK"
+        snapshots = [gzip.decompress(file.read_bytes()) for file in release.back_up().glob("node-*.rdb.gz")]
+        assert len(snapshots) == 4 and all(key.encode() in b"".join(snapshots) for key in keys)
+
+        assert release.check_size({})[0] == 0
+        status, log = release.check_size({"cluster": {"nodes": 6}})
+        assert status == 1 and f"scale.sh 6 --name {NAME} -n shop" in log
+
+        write_kubectl(release, scratch)
+        subprocess.run([DEPLOY / "kubernetes/cluster/scale.sh", "6", "--name", NAME, "-n", "shop"],
+                       env={"PATH": f"{scratch}:{os.environ['PATH']}"}, check=True, timeout=300)
+        assert (scratch / "replicas").read_text() == "6\n"
+        for pod in pods[6:]:
+            assert release.containers[pod].stop() == 0
+        assert [release.cli(pods[0], "-c", "get", key) for key in keys] == keys
