@@ -152,3 +152,14 @@ def test_the_example_with_sentinels_is_admitted(namespace):
     output_of(namespace.kubectl("apply", "--kustomize", DEPLOY / "kubernetes/replicas"))
     output_of(namespace.kubectl("apply", "--filename", DEPLOY / "kubernetes/monitoring-password.yaml"))
     check_admission(namespace, namespace.get(WORKLOADS))
+
+
+def test_a_release_takes_over_an_installation_of_the_manifests(namespace):
+    output_of(namespace.kubectl("apply", "--filename", MANIFESTS_OF_0_5_0 / "group.yaml"))
+    [old] = namespace.get("statefulsets")
+    options = ("--take-ownership", "--force-conflicts")
+    assert "cannot change group.name" in error_of(namespace.install({"mode": "group"}, *options, release="slotwise"))
+    output_of(namespace.install({"mode": "group", "group": {"name": "jobs"}, "auth": {"existingSecret": "slotwise"}}, *options, release="slotwise"))
+    [new] = namespace.get("statefulsets")
+    assert new["metadata"]["uid"] == old["metadata"]["uid"]
+    assert "--maxmemory" in pod_of(new)["containers"][0]["args"]

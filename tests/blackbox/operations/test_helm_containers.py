@@ -5,10 +5,12 @@ import gzip
 import os
 import shlex
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from example_kit import DEPLOY, Kubernetes
+from example_kit import DEPLOY, Kubernetes, pod_of
 from helm_kit import hook_of, only, render
+from image_kit import Container
 from lossless_kit import PATIENT
 from support import WAIT_SECONDS_MIN, wait_until
 from tls_kit import Authority
@@ -199,3 +201,23 @@ def test_a_cluster_forms_in_pairs_and_is_tested_backed_up_and_scaled_in(image, s
         for pod in pods[6:]:
             assert release.containers[pod].stop() == 0
         assert [release.cli(pods[0], "-c", "get", key) for key in keys] == keys
+
+
+@pytest.mark.parametrize("mode", ["group", "cluster"])
+def test_a_password_and_tls_are_turned_on_by_restarting_all_pods_together(image, scratch, mode):
+    values = {"mode": mode, "directives": TIMING, "group": {"proxy": {"enabled": False}}}
+    with Release(image, scratch, values) as release:
+        release.install()
+        wait_until(lambda: release.helm_test()[0] == 0, 60, "all copies to be in sync")
+        assert any(release.cli(pod, "set", "key", "value") == "OK" for pod in release.pods)
+        with ThreadPoolExecutor(len(release.containers)) as threads:
+            assert set(threads.map(Container.stop, release.containers.values())) == {0}
+
+        release.objects = render(values | SECURE)
+        release.pods = dict.fromkeys(release.pods, pod_of(only(release.objects, "StatefulSet")))
+        release.swap_addresses(f"{NAME}-0", f"{NAME}-2")  # new pods get new addresses
+        for pod in release.pods:
+            release.start(pod)
+        wait_until(lambda: release.helm_test()[0] == 0, 120, "all copies to be in sync again")
+        release.check_that_it_is_closed(f"{NAME}-0")
+        assert any(release.cli(pod, "get", "key") == "value" for pod in release.pods)
