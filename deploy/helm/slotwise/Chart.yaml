@@ -4,7 +4,7 @@ description: A Redis-compatible in-memory server that uses all cores, as a singl
 type: application
 version: 0.6.0
 appVersion: "0.6.0"
-kubeVersion: ">=1.27.0-0"
+kubeVersion: ">=1.25.0-0"
 keywords: [redis, valkey, cache, database]
 annotations:
   licenses: Apache-2.0

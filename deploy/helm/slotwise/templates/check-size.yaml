@@ -28,7 +28,7 @@ spec:
             - sh
             - -euc
             - |
-              if getent hosts {{ $name }}-{{ $replicas }}.{{ $name }}; then
+              if getent hosts {{ $name }}-{{ $replicas }}.{{ $name }}.{{ .Release.Namespace }}.svc; then
                   echo "This revision has only {{ $replicas }} servers, so it would stop the pod {{ $name }}-{{ $replicas }}."
                   {{- if eq .Values.mode "cluster" }}
                   echo "Move the slots first: deploy/kubernetes/cluster/scale.sh {{ $replicas }} --name {{ $name }} -n {{ .Release.Namespace }}"
