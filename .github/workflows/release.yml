@@ -1,6 +1,6 @@
 # Tests the project and builds the Debian package, the tarball and the image, natively on x86-64 and on arm64, with
 # profile-guided optimization.
-# For a tag such as v1.2.3, it attaches them to a draft release.
+# For a tag such as v1.2.3, it attaches them and the Helm chart to a draft release.
 name: Release
 
 on:
@@ -88,6 +88,9 @@ jobs:
           mkdir dist
           cp target/slotwise_*.deb target/slotwise-*.tar.gz dist
           gzip <target/slotwise-image.tar >dist/${{ matrix.image }}.tar.gz
+      - name: Package the Helm chart
+        if: matrix.architecture == 'amd64'
+        run: helm package deploy/helm/slotwise --destination dist
       - uses: actions/upload-artifact@v4
         with:
           name: release-${{ matrix.architecture }}
