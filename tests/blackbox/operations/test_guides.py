@@ -23,7 +23,8 @@ from support import ROOT, wait_until
 NOT_RUN = {
     ("persistence", "Scheduled backups"): "needs Docker or Kubernetes",
     ("install", "Container"): "needs Docker; test_image.py runs the image",
-    ("install", "Kubernetes"): "needs Kubernetes",
+    ("install", "Kubernetes"): "needs Kubernetes; test_helm_api_server.py installs the chart, and test_helm_containers.py runs its containers",
+    ("install", "Without Helm"): "needs Kubernetes; test_helm_api_server.py applies the manifests, and test_examples.py runs their containers",
     ("install", "Scale the cluster"): "needs Kubernetes; test_deploy.py runs the script",
     ("install", "Debian package and tarball"): "changes the machine; test_package.py installs the package in a chroot",
     ("install", "From source"): "needs a release build",

@@ -1,6 +1,7 @@
 """The Helm chart renders what its values ask for, refuses impossible values, and is the source of the manifests in deploy/kubernetes."""
 
 import json
+import re
 import subprocess
 import tomllib
 
@@ -8,9 +9,8 @@ import pytest
 import yaml
 from example_kit import DEPLOY, kustomize, pod_of, selects, template_of
 from helm_kit import CHART, EVERYTHING, MODES, error_of, hook_of, objects_in, only, output_of, program, render, run, template
+from manual_kit import FENCE
 from support import ROOT
-
-DEFAULTS = yaml.safe_load((CHART / "values.yaml").read_text())
 
 
 def arguments_of(objects):
@@ -41,6 +41,23 @@ def test_the_reference_describes_every_value():
     page = (ROOT / "docs/reference/helm.md").read_text()
     schema = json.loads((CHART / "values.schema.json").read_text())
     assert [path for path in paths(schema, "") if f"`{path}`" not in page] == []
+
+
+def test_the_values_in_the_manual_give_what_it_says():
+    def example(page):
+        [block] = [block for language, block in FENCE.findall((ROOT / page).read_text()) if language == "yaml"]
+        return render(yaml.safe_load(block))
+
+    objects = example("docs/install.md")
+    assert setting(objects, "shards") == "4"
+    assert f"of {setting(objects, 'maxmemory').removesuffix('mb')} MB" in (ROOT / "docs/install.md").read_text()
+    assert "--include /etc/users/users.conf" in arguments_of(example("docs/reference/helm.md"))
+
+    rows = re.findall(r"^\| `(\S+)` \| `(\S+)` \| (\d+) \| `(\d+mb)` \|$", (ROOT / "docs/reference/helm.md").read_text(), re.M)
+    assert rows
+    for cpu, memory, shards, maxmemory in rows:
+        objects = render({"resources": {"requests": {"cpu": cpu}, "limits": {"memory": memory}}})
+        assert (setting(objects, "shards"), setting(objects, "maxmemory")) == (shards, maxmemory)
 
 
 def test_the_manifests_are_generated_from_the_chart(scratch):
@@ -195,4 +212,4 @@ def test_the_chart_can_be_a_dependency(scratch):
     (scratch / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}))
     (scratch / "values.yaml").write_text(json.dumps({"global": {"region": "north"}, "slotwise": {"enabled": True, "mode": "group"}}))
     servers = only(objects_in(output_of(run("helm", "template", "shop", scratch))), "StatefulSet")
-    assert (servers["metadata"]["name"], servers["spec"]["replicas"]) == ("shop-slotwise", DEFAULTS["group"]["members"])
+    assert (servers["metadata"]["name"], servers["spec"]["replicas"]) == ("shop-slotwise", 3)
