@@ -95,7 +95,7 @@ def test_the_downgrade_keeps_the_data(machine, appendonly):
         client.must("DEL", *(key for key in client.must("KEYS", "*") if client.must("TYPE", key) not in b"string list set zset hash stream".split()))
         keys = sorted(client.must("KEYS", "*"))
         expected = contents(client, keys)
-    machine.run(example("install", "Downgrade below 0.3.0"))
+    machine.run(example("reference/deployment", "Downgrade below 0.3.0"))
     options = ("--dir", str(machine.root / "var/lib/slotwise-downgraded"), "--appendonly", appendonly)
     with support.slotwise(os.environ.get("EARLIER_SLOTWISE") or programs.peer("r"), extra=options) as earlier, earlier.client() as client:
         assert sorted(client.must("KEYS", "*")) == keys and contents(client, keys) == expected
