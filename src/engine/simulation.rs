@@ -187,7 +187,12 @@ impl Simulation {
         }
         let waiting = || self.clients.iter().filter_map(Client::waits_for);
         if state.steps > STEPS_MAX {
-            return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
+            return Err(format!(
+                "livelock: clients wait for {:?}, a rewrite is running: {}, requests wait for memory: {}",
+                waiting().collect::<Vec<_>>(),
+                self.server.disk.is_rewriting(),
+                self.server.has_waiters_for_memory()
+            ));
         }
         if let Some(until) = state.idle_until().filter(|_| !has_acted) {
             // The requests of a client that has left may still wait for demotion or for the allowance.
@@ -394,6 +399,38 @@ fn histories_stay_legal_if_every_value_is_cold_after_every_request() {
 fn a_busy_script_sends_no_event_of_a_write_that_is_not_durable() {
     for seed in [2052, 3955] {
         simulate(seed).unwrap();
+    }
+}
+
+/// The simulated snapshot writer runs only after the scans, so they must not wait for it, however much data they have queued.
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn a_simulated_rewrite_ends_with_more_data_than_a_scan_normally_queues() {
+    const IDLE_MAX_NS: u64 = 5_000_000_000;
+    for has_cold_values in [false, true] {
+        let mut config = Config::default();
+        (config.shards, config.appendonly) = (1, true);
+        config.tier_stress = has_cold_values;
+        config.tier_dir = has_cold_values.then(std::env::temp_dir);
+        config.tier_max_size = 64 << 20;
+        config.value_compression = false;
+        let mut simulation = Simulation::start(1, config, 200, false);
+        let value = "v".repeat(100_000);
+        let writes = (0..60).map(|index| Op::line(&format!("SET large{index} {value}")));
+        let writer = Client::steady(&simulation.server, 0, 0, vec![writes.collect()]);
+        simulation.clients.push(writer);
+        simulation.settle(false).unwrap();
+
+        simulation.server.begin_rewrite();
+        while !simulation.step(false).unwrap() {
+            assert!(
+                simulation.idle_ns < IDLE_MAX_NS,
+                "the core sleeps although the rewrite has not ended: {:?}",
+                simulation.server.state.persistence.saves.under_way()
+            );
+        }
+        simulation.server.stop();
+        World::end();
     }
 }
 

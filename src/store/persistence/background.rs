@@ -291,6 +291,11 @@ impl Feed {
 
     /// Whether a walk may send more. If not, its core will be woken when it may.
     pub fn has_room(&self, shard: usize) -> bool {
+        // The engine simulator runs the writer only after all scans have ended (see `start`), so a scan that waited would never continue.
+        #[cfg(any(test, debug_assertions))]
+        if slotwise_foundation::base::sim_scheduler::is_active() {
+            return true;
+        }
         let full = || {
             self.in_flight.load(Ordering::SeqCst) >= self.scan_ahead()
                 || self.cold_bytes.load(Ordering::SeqCst) >= COLD_AHEAD
