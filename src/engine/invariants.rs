@@ -43,6 +43,10 @@ impl Core {
             "a script ends within its iteration"
         );
         assert!(
+            self.clients.outbox.postponed.is_none(),
+            "the pushes that have arrived during a script are written when it ends"
+        );
+        assert!(
             !self.transactions.is_in_split,
             "a fragment of a split transaction ends within its iteration"
         );

@@ -402,6 +402,28 @@ fn a_busy_script_sends_no_event_of_a_write_that_is_not_durable() {
     }
 }
 
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn messages_that_arrive_during_a_subscribers_busy_script_keep_their_order() {
+    // In this schedule, the request after the script begins a batch, and more keyspace events arrive before that batch has run.
+    simulate(2078).unwrap();
+    let simulate_busy_subscribers = |seed| {
+        simulate_workload(
+            seed,
+            |config| {
+                config.busy_reply_threshold_ms = 3;
+                config.notify_keyspace_events = KEYSPACE_EVENTS;
+            },
+            Workload::focus_on_busy_subscribers,
+        )
+    };
+    // Few schedules deliver a message both during the script and directly after it. These do.
+    for seed in [69, 119, 162, 296] {
+        simulate_busy_subscribers(seed).unwrap();
+    }
+    check_seeds(30, simulate_busy_subscribers);
+}
+
 /// The simulated snapshot writer runs only after the scans, so they must not wait for it, however much data they have queued.
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]

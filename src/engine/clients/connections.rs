@@ -256,7 +256,6 @@ impl Connections {
 impl Clients {
     /// Puts a connection back after work on it; frees it when it has ended.
     pub fn put_back(&mut self, cx: &mut Context, mut connection: Box<Connection>) {
-        self.outbox.write_postponed(&mut connection);
         if self.outbox.acks.is_noted() {
             let cores = self.outbox.acks.take(connection.client.id);
             self.outbox.await_acks(cx, &mut connection, &cores);

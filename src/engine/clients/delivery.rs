@@ -11,6 +11,7 @@ use slotwise_foundation::resp::Reply;
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::{CoreMessage, Durability, Push};
 use slotwise_shard::pubsub::{Form, Publication, Topic};
+use slotwise_shard::replication::commit::Dependency;
 
 use crate::clients::Clients;
 use crate::context::Context;
@@ -18,6 +19,18 @@ use crate::output::commit_gates::CommitGated;
 use crate::output::journal_gates::{JournalGated, JournalWait};
 
 type Current<'a> = Option<&'a mut Connection>;
+
+/// The pushes for a connection whose script is over its time limit. The core keeps delivering pushes from within such a script, but
+/// it cannot reach the connection until the script has ended.
+#[derive(Default)]
+pub(crate) struct Postponed {
+    /// The messages and invalidations in RESP3, in the order of their arrival.
+    bytes: Vec<u8>,
+    /// In lossless mode: the writes that they reveal.
+    dependency: Dependency,
+    /// The client to which the connection redirects its invalidations has disconnected.
+    is_redirect_broken: bool,
+}
 
 impl Clients {
     /// Delivers pushes from the inbox.
@@ -65,7 +78,7 @@ impl Clients {
                 writer,
             } => {
                 let redirected = on_behalf_of.is_some();
-                if self.postpone(cx, place, || invalidation.bytes(Form::Push)) {
+                if self.postpone(cx, place, current, || invalidation.bytes(Form::Push)) {
                     return;
                 }
                 let mut is_late = false;
@@ -104,7 +117,7 @@ impl Clients {
             Push::Subscription(place, change) => self.subscribers.registry.apply(&change, place),
             Push::Listener(change) => self.subscribers.listeners.apply(&change),
             Push::Output(place, bytes) => {
-                if !bytes.is_empty() && !self.postpone(cx, place, || &bytes) {
+                if !bytes.is_empty() && !self.postpone(cx, place, current, || &bytes) {
                     self.append_with(cx, place, current, |_| Some(&bytes));
                 }
             }
@@ -120,19 +133,30 @@ impl Clients {
             }
             Push::Confirmed(place) => self.on_confirmed(cx, place),
             Push::AckRequest(writer) => self.outbox.acks.ask(cx, writer),
-            Push::RedirectBroken { place } => {
-                let mut message = Vec::new();
-                self.append_with(cx, place, current, |connection| {
-                    let tracking = connection.client.tracking.as_mut()?;
-                    tracking.broken = true;
-                    let mut reply = Reply::new(&mut message, true);
-                    reply.push(2);
-                    reply.bulk(b"tracking-redir-broken");
-                    reply.count(tracking.redirect as usize);
-                    connection.client.resp3.then_some(&message[..])
-                });
-            }
+            Push::RedirectBroken { place } => match self.postponed_for(cx, place, current) {
+                Some(postponed) => postponed.is_redirect_broken = true,
+                None => self.report_broken_redirect(cx, place, current),
+            },
         }
+    }
+
+    /// Tells a tracking client that the client to which it redirects its invalidations has disconnected.
+    fn report_broken_redirect(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        current: &mut Current<'_>,
+    ) {
+        let mut message = Vec::new();
+        self.append_with(cx, place, current, |connection| {
+            let tracking = connection.client.tracking.as_mut()?;
+            tracking.broken = true;
+            let mut reply = Reply::new(&mut message, true);
+            reply.push(2);
+            reply.bulk(b"tracking-redir-broken");
+            reply.count(tracking.redirect as usize);
+            connection.client.resp3.then_some(&message[..])
+        });
     }
 
     fn deliver_publication(
@@ -166,7 +190,7 @@ impl Clients {
             };
             for place in receivers.drain(..) {
                 if !self.share(cx, place, publication, pattern)
-                    && !self.postpone(cx, place, || message().bytes(true))
+                    && !self.postpone(cx, place, current, || message().bytes(true))
                 {
                     self.append_with(cx, place, current, |it| {
                         let bytes = message().bytes(it.client.resp3);
@@ -224,24 +248,61 @@ impl Clients {
             })
     }
 
-    /// Keeps a message if it is for the connection whose script is running.
+    /// The postponed pushes of the connection at `place`, if its script is running. The only other connection that can be out of its
+    /// place meanwhile is `current`, which the core serves from within the script.
+    #[inline]
+    fn postponed_for(
+        &mut self,
+        cx: &Context,
+        place: Place,
+        current: &Current<'_>,
+    ) -> Option<&mut Postponed> {
+        let runs_script = cx.scripting.runs()
+            && self.connections.is_being_served(place)
+            && current.as_ref().is_none_or(|served| served.place != place);
+        if !runs_script {
+            return None;
+        }
+        let postponed = self.outbox.postponed.get_or_insert_default();
+        postponed.dependency.merge(self.outbox.delivered);
+        Some(postponed)
+    }
+
+    /// Keeps a message if it is for the connection whose script is running. Returns whether it has kept the message.
     #[inline]
     fn postpone<'a>(
         &mut self,
         cx: &Context,
         place: Place,
+        current: &Current<'_>,
         resp3: impl FnOnce() -> &'a [u8],
     ) -> bool {
-        let is_running = cx.scripting.runs() && self.connections.is_being_served(place);
-        if is_running {
-            let (_, bytes, dependency) =
-                self.outbox
-                    .postponed
-                    .get_or_insert((place, Vec::new(), Default::default()));
-            dependency.merge(self.outbox.delivered);
-            bytes.extend_from_slice(resp3());
+        let Some(postponed) = self.postponed_for(cx, place, current) else {
+            return false;
+        };
+        postponed.bytes.extend_from_slice(resp3());
+        true
+    }
+
+    /// Writes the pushes that have arrived for a connection during its script.
+    ///
+    /// Whoever runs a script while its connection is out of its place must call this before the connection does anything else.
+    /// Otherwise newer pushes could overtake the postponed ones: those that the script itself has caused, and those that are written
+    /// ahead of the replies of the connection's next batch.
+    #[inline]
+    pub fn write_postponed(&mut self, cx: &mut Context, connection: &mut Connection) {
+        let Some(postponed) = self.outbox.postponed.take() else {
+            return;
+        };
+        connection.dependency.merge(postponed.dependency);
+        connection.exposure.add_all(self.outbox.unsynced.commit);
+        // A RESP2 client that runs a script has no subscriptions, and gets no messages.
+        write(connection, |receiver| {
+            receiver.client.resp3.then_some(&postponed.bytes)
+        });
+        if postponed.is_redirect_broken {
+            self.report_broken_redirect(cx, connection.place, &mut Some(connection));
         }
-        is_running
     }
 
     /// Writes what `bytes` returns for a connection. False if that has ended.
@@ -295,7 +356,7 @@ impl Clients {
 }
 
 /// Writes a message, after the current reply if one is being computed. False if the client has disconnected.
-pub fn write<'a>(
+fn write<'a>(
     connection: &mut Connection,
     bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
 ) -> bool {

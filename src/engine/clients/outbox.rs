@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::net::Connection;
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::{BusMessage, Durability, Push};
 use slotwise_shard::mesh::push_queue::{AFTER, Addressed, PushOrder};
@@ -19,7 +18,7 @@ use slotwise_shard::replication::commit::Dependency;
 use slotwise_shard::transaction::Announcement;
 use slotwise_shard::{Shard, ShardGuard, Shards};
 
-use crate::clients::delivery::write;
+use crate::clients::delivery::Postponed;
 use crate::context::Context;
 use crate::core::Core;
 use crate::output::push_acks::{PushAcks, SEVERAL_WRITERS};
@@ -59,8 +58,8 @@ pub(crate) struct Outbox {
     choked: bool,
     /// Buffer for a list of receivers, reused.
     pub(super) receivers: Vec<Place>,
-    /// Messages in RESP3 for the connection whose script is running.
-    pub(super) postponed: Option<(Place, Vec<u8>, Dependency)>,
+    /// The pushes that have arrived for the connection whose script is running.
+    pub postponed: Option<Postponed>,
     /// In lossless mode: what the collected messages need, and what those that are being delivered need.
     collected: Dependency,
     pub(super) delivered: Dependency,
@@ -77,18 +76,6 @@ impl Outbox {
     #[inline]
     pub fn is_choked(&self) -> bool {
         self.choked
-    }
-
-    /// Writes the messages that arrived for a connection during its script.
-    #[inline]
-    pub fn write_postponed(&mut self, connection: &mut Connection) {
-        if let Some((_, bytes, dependency)) = self.postponed.take_if(|it| it.0 == connection.place)
-        {
-            connection.dependency.merge(dependency);
-            connection.exposure.add_all(self.unsynced.commit);
-            // A RESP2 client that runs a script has no subscriptions, and gets no messages.
-            write(connection, |it| it.client.resp3.then_some(&bytes));
-        }
     }
 
     /// Whether there is something to post.

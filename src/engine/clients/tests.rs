@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use crate::net::{Awaited, Blocking, Connection};
-use slotwise_dispatch::client::Client;
+use slotwise_dispatch::client::{Client, ClientTracking};
 use slotwise_dispatch::table::{self, Registered};
 use slotwise_foundation::config::{self, Config};
 use slotwise_io::ring::{Backend, Ring};
 use slotwise_shard::acl::Users;
-use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::message::{CoreMessage, Durability, Push};
 use slotwise_shard::mesh::{Links, Place};
 use slotwise_shard::pubsub::{Outgoing, Topic, Tracker};
 use slotwise_shard::transaction::Work;
@@ -162,6 +162,49 @@ fn the_messages_of_a_script_are_not_sent_while_it_runs() {
         .enqueue(&cx, invalidation_for_other_core(), 1);
     assert!(!clients.outbox.is_due() && !clients.outbox.acks.is_noted());
     assert_eq!(clients.outbox.buffer_script(None).unwrap().len(), 1);
+}
+
+#[test]
+fn a_client_that_is_served_during_another_clients_script_gets_only_its_own_pushes() {
+    let (mut cx, mut clients) = start();
+    let mut scripting = connect(&cx, &mut clients, 1);
+    let mut served = connect(&cx, &mut clients, 2);
+    (scripting.client.resp3, served.client.resp3) = (true, true);
+    let pushes = vec![
+        Push::Output(served.place, b"for the served client".to_vec()),
+        Push::Output(scripting.place, b"for the script's client".to_vec()),
+    ];
+
+    cx.scripting.set_running(true);
+    let needs = Durability::default();
+    clients.on_pushes(&mut cx, pushes, &needs, &mut Some(&mut served));
+    cx.scripting.set_running(false);
+    clients.write_postponed(&mut cx, &mut scripting);
+
+    assert_eq!(served.output.buffer(), b"for the served client");
+    assert_eq!(scripting.output.buffer(), b"for the script's client");
+}
+
+#[test]
+fn a_tracking_client_learns_after_its_script_that_its_redirection_has_broken() {
+    let (mut cx, mut clients) = start();
+    let mut connection = connect(&cx, &mut clients, 1);
+    connection.client.resp3 = true;
+    connection.client.tracking = Some(Box::new(ClientTracking {
+        redirect: 7,
+        ..ClientTracking::default()
+    }));
+    let place = connection.place;
+    let pushes = vec![Push::RedirectBroken { place }];
+
+    cx.scripting.set_running(true);
+    clients.on_pushes(&mut cx, pushes, &Durability::default(), &mut None);
+    cx.scripting.set_running(false);
+    clients.write_postponed(&mut cx, &mut connection);
+
+    let notice = b">2\r\n$21\r\ntracking-redir-broken\r\n:7\r\n";
+    assert_eq!(connection.output.buffer(), notice);
+    assert!(connection.client.tracking.as_ref().unwrap().broken);
 }
 
 #[test]

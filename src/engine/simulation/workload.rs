@@ -322,6 +322,20 @@ impl Workload {
         self.changes_subscriptions = true;
     }
 
+    /// Makes most operations cause keyspace events, and lets subscribers run scripts that take six simulated milliseconds.
+    pub fn focus_on_busy_subscribers(&mut self, _: &mut Random) {
+        self.generators = vec![|workload, random| vec![workload.event(random)]; 8];
+        self.generators.push(|workload, random| {
+            let script = workload.slow_script(random);
+            let first = match one_in(random, 3) {
+                true => Op::exec(vec![script]),
+                false => script,
+            };
+            vec![first, workload.event(random)]
+        });
+        self.changes_subscriptions = true;
+    }
+
     /// All that one client sends. It waits for the replies to each pipeline before the next.
     pub fn pipelines(&mut self, random: &mut Random) -> Vec<Vec<Op>> {
         if self.changes_subscriptions && one_in(random, 2) {
@@ -824,6 +838,24 @@ impl Workload {
         op.requests[0].push(keys[1].into());
         op.yields = count == 1;
         op.with(Meaning::Each(meanings))
+    }
+
+    /// A slow script that starts on the home shard of its client. Some then write an undeclared key, and restart with all shards.
+    fn slow_script(&mut self, random: &mut Random) -> Op {
+        let slow_loop = "for i=1,65000 do end";
+        if one_in(random, 2) {
+            return Op::eval(slow_loop, "0");
+        }
+        let (key, token) = (pick(random, &STRINGS), self.token());
+        let script = format!(
+            "{slow_loop} return redis.call('append',ARGV[1],ARGV[2]) --{}",
+            random.below(100)
+        );
+        let request = words([&"EVAL", &script, &"0", &key, &token]);
+        Op {
+            yields: true,
+            ..Op::new(request, Meaning::Appended(key, token))
+        }
     }
 
     /// A producer publishes and pushes a job, or a worker waits for a job and publishes.

@@ -383,6 +383,7 @@ impl Core {
                         );
                         assert!(stays, "EXEC has all shards that a script can need");
                         block.append(self.cx.scripting.lines());
+                        self.clients.write_postponed(&mut self.cx, connection);
                     } else {
                         self.run_held_for(&connection.client, held, queued.command, &args, out);
                     }

@@ -76,6 +76,12 @@ impl Scripting {
         self.running.is_some()
     }
 
+    /// Lets a test without an interpreter act as if a script had begun or ended.
+    #[cfg(test)]
+    pub fn set_running(&mut self, is_running: bool) {
+        self.running = is_running.then_some(-1);
+    }
+
     /// Whether a script has taken a millisecond or more since the last call.
     #[inline]
     pub fn was_slow(&mut self) -> bool {
@@ -175,7 +181,11 @@ impl Core {
             self.restore_home(held.remove(0));
             if stays {
                 show_script(&mut self.cx);
-                return connection.end_reply(start);
+                connection.end_reply(start);
+            }
+            self.clients.write_postponed(&mut self.cx, connection);
+            if stays {
+                return;
             }
             owners = self.cx.everyone().into();
         }
