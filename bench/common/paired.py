@@ -13,11 +13,12 @@ from typing import Literal, NamedTuple, TypeVar
 CONFIDENCE = 0.9
 ROUNDS_FOR_CONFIDENCE = 5  # with fewer, even the range of all ratios has less than CONFIDENCE
 # All rounds use the same processes, so the interval misses what differs between two starts of a server, such as its memory layout.
-TIE_MARGIN = 0.03
+# A difference is therefore clear only if the whole interval is more than this margin away from 1.
+MARGIN = 0.03
 
 Subject = TypeVar("Subject")
 Sample = TypeVar("Sample")
-Verdict = Literal["win", "tie", "loss"]
+Verdict = Literal["better", "no clear difference", "worse"]
 
 
 def alternate(subjects: Sequence[Subject], sample: Callable[[Subject], Sample], rounds: int) -> list[list[Sample]]:
@@ -36,9 +37,9 @@ class Ratio(NamedTuple):
 
     def verdict(self, is_rate: bool) -> Verdict:
         """For a rate more is better, otherwise less."""
-        if self.low <= 1 + TIE_MARGIN and self.high >= 1 - TIE_MARGIN:
-            return "tie"
-        return "win" if (self.low > 1) == is_rate else "loss"
+        if self.low <= 1 + MARGIN and self.high >= 1 - MARGIN:
+            return "no clear difference"
+        return "better" if (self.low > 1) == is_rate else "worse"
 
 
 def trimmed(count: int) -> int:

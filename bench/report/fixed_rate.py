@@ -11,12 +11,13 @@ from support import Server, encode
 
 from bench.common.measure import server_cpu_ns
 
-ROWS = ["Primary's CPU", "Replica's CPU", "Median latency", "p99"]
+FIGURES = ("primary_cpu_us", "replica_cpu_us", "median_us", "p99_us")
+REQUESTS_PER_SECOND = 3000
 VALUE_BYTES = 200
 
 
 def measure(pair: list[Server], rate: int, seconds: float, waits: bool) -> list[float]:
-    """One figure for each of ROWS."""
+    """One value for each of FIGURES."""
     suffix, expected = (encode("WAIT", 1, 0), b"+OK\r\n:1\r\n") if waits else (b"", b"+OK\r\n")
     requests = [encode("SET", f"key:{n}", "v" * VALUE_BYTES) + suffix for n in range(int(rate * seconds))]
     with ExitStack() as stack:

@@ -1,208 +1,206 @@
-"""The report's measurements. Each returns its figures together with their method."""
+"""The report's measurements. Each function returns the raw samples of one section; page.py has the wording."""
 
 import os
 import signal
-import statistics
 from argparse import Namespace
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 
 import lossless_kit
-import support
 
 from bench.common import paired
-from bench.report import clusters, fixed_rate, persistence, shard_cost, stalls, workloads
-from bench.report.page import Row, Section, cost_chart, marked, number, ratio_text, table
-from bench.report.workloads import AOF, KINDS, SERVERS, start, start_pairs
+from bench.report import clusters, fixed_rate, persistence, products, shard_cost, stalls, workloads
+from bench.report.products import AOF, KINDS, SERVERS, UNDECLARED_KEYS
+from bench.report.samples import DRAGONFLY, REDIS, SLOTWISE, VALKEY, Rounds, Samples
 from bench.server import memory
 from bench.throughput import scaling
-from bench.throughput.scaling_chart import chart
 from bench.throughput.scaling_plan import read_host
-from bench.throughput.scaling_rows import ROWS, VALUE
+from bench.throughput.scaling_rows import ROWS
 
-FIXED_RATE = 3000
-LOADS = {"1 client": (1, 1), "50 clients": (50, 1), "50 clients ×16": (50, 16)}
-SHAPES = ("Strings of 64 bytes", "The same with a TTL", "Hashes of 5 fields", "Members of one large set", "Members of one large sorted set",
-          "Elements of lists of 3")
-SCALING_CHART, COST_CHART = CHARTS = "scaling.svg", "shard-cost.svg"
+CLUSTER_LOADS = {"one-client": (1, 1), "many-clients": (50, 1), "pipelined": (50, 16)}  # the clients, and the requests in a pipeline
+SHAPES = {  # the titles in memory.SHAPES
+    "strings": "Strings of 64 bytes", "strings-ttl": "The same with a TTL", "hashes": "Hashes of 5 fields", "set": "Members of one large set",
+    "sorted-set": "Members of one large sorted set", "lists": "Elements of lists of 3",
+}
+NODE_TIMEOUT_MS = 2000
 CHART_POINTS_MIN = 3  # a line through two points says no more than their ratio
 
 
-def by_figure(samples: Sequence[Sequence[Sequence[float]]]) -> list[list[list[float]]]:
-    """Turns samples by product, round and figure into samples by figure, product and round."""
-    return [list(map(list, figure)) for figure in zip(*(zip(*rounds) for rounds in samples))]
+def by_figure(figures: Sequence[str], samples: Mapping[str, Sequence[Sequence[float]]]) -> dict[str, Rounds]:
+    """Regroups samples that are given by server, round and figure."""
+    return {figure: {server: [values[index] for values in rounds] for server, rounds in samples.items()} for index, figure in enumerate(figures)}
 
 
-def closed_loop(chosen: list[workloads.Workload], figures: tuple[str, ...], options: Namespace) -> list[Row]:
-    """A row for each workload and figure, which is a field of Setup. Of a peer's settings, the one that is best in that figure counts."""
-    rows = []
-    for workload in chosen:
-        products = workloads.measure(workload, options)
-        for figure, headline in zip(figures, workload.headlines):
-            [ours], *peers = ([getattr(setup, figure) for setup in settings] for settings in products)
-            is_rate = figure == "rates"
-            rows.append(Row(workload.title, [ours, *(list(paired.strongest(ours, peer, is_rate)) for peer in peers)], is_rate, headline))
-    return rows
+def throughput(options: Namespace) -> Samples:
+    samples = {name: workloads.measure(workload, options) for name, workload in workloads.IN_MEMORY.items()}
+    return samples | {"slotwise-alone": {"rate": workloads.measure_absolute_rates(options)}}
 
 
-def throughput(options: Namespace) -> Section:
-    return Section(f"50 clients, {options.keys:,} keys, values of {len(VALUE)} bytes. Without pipelines the load generator can be the limit:\n"
-                   "compare CPU. p99 covers a whole pipeline. Each peer's better figure counts, with one I/O thread or one per CPU.\n"
-                   "The job script runs INCR, HSET (computed key) and ZADD.",
-                   closed_loop(workloads.IN_MEMORY, ("rates", "cpu_us", "p99_ms"), options), columns=["Requests/s", "CPU, µs", "p99, ms"])
+def large_values(options: Namespace) -> Samples:
+    return {name: workloads.measure(workload, options) for name, workload in workloads.LARGE_VALUES.items()}
 
 
-def durable_writes(options: Namespace) -> Section:
-    return Section("The same load, with `appendfsync everysec`. With `always`, the disk is the limit. CPU includes the replica's.",
-                   closed_loop(workloads.DURABLE, ("rates", "cpu_us"), options), columns=["Requests/s", "CPU, µs"])
+def durable_writes(options: Namespace) -> Samples:
+    return {name: workloads.measure(workload, options) for name, workload in workloads.DURABLE.items()}
 
 
-def job_queues(options: Namespace) -> Section:
-    rows = [Row(library.title, workloads.cpu_per_job(library, options), False, f"CPU per {library.title} job with the AOF, µs")
-            for library in workloads.installed_libraries()]
-    if not rows:
-        return Section("No queue library is installed.")
-    return Section(f"With the AOF. One producer and {workloads.WORKERS} workers are the limit.", rows, columns=["CPU per job, µs"])
+def aof_cost(options: Namespace) -> Samples:
+    return {name: workloads.measure_aof_cost(workload, options) for name, workload in workloads.AOF_COST.items()}
 
 
-def latency(options: Namespace) -> Section:
-    def sample(case: tuple[list[support.Server], bool]) -> list[float]:
-        return fixed_rate.measure(case[0], FIXED_RATE, options.seconds, case[1])
+def job_queues(options: Namespace) -> Samples:
+    return {name: {"cpu_us": workloads.cpu_per_job(library, options)} for name, library in workloads.installed_libraries().items()}
 
+
+def latency(options: Namespace) -> Samples:
+    def sample(case: tuple[str, str]) -> list[float]:
+        mode, server = case
+        return fixed_rate.measure(pairs[server], fixed_rate.REQUESTS_PER_SECOND, options.seconds, waits=mode == "wait")
+
+    modes = ("plain", "wait")
     with ExitStack() as stack:
-        pairs = start_pairs(stack, *AOF)
-        cases = [(pair, waits) for waits in (False, True) for pair in pairs]
+        pairs = products.start_pairs(stack, *AOF)
+        cases = [(mode, server) for mode in modes for server in pairs]
         paired.alternate(cases, sample, 2)  # warm-up
-        figures = by_figure(paired.alternate(cases, sample, options.rounds))
-    rows = [Row(title, mode) for title, samples in zip(fixed_rate.ROWS, figures) for mode in (samples[:len(KINDS)], samples[len(KINDS):])]
-    return Section(f"{FIXED_RATE:,} SETs of {fixed_rate.VALUE_BYTES} bytes per second over 50 connections, with the AOF and a replica.\n"
-                   "With WAIT, `WAIT 1 0` follows each SET.", rows, columns=["µs", "With WAIT"])
+        measured = dict(zip(cases, paired.alternate(cases, sample, options.rounds)))
+    return {mode: by_figure(fixed_rate.FIGURES, {server: measured[mode, server] for server in pairs}) for mode in modes}
 
 
-def long_commands(options: Namespace) -> Section:
-    rows = []
+def servers_that_agree(servers: products.Servers, name: str, request: stalls.Request) -> list[str]:
+    """The servers that do the same work for the request as Slotwise. Only Dragonfly may be missing among them."""
+    outcomes = {server: stalls.outcome(process, request) for server, process in servers.items()}
+    if any(outcomes[peer] != outcomes[SLOTWISE] for peer in (REDIS, VALKEY)):
+        raise RuntimeError(f"the replies to {name} differ: {outcomes}")
+    if outcomes.get(DRAGONFLY, outcomes[SLOTWISE]) != outcomes[SLOTWISE]:
+        scaling.progress(f"    Dragonfly is not measured for {name}: its reply begins with {outcomes[DRAGONFLY]!r}, not {outcomes[SLOTWISE]!r}")
+    return [server for server, outcome in outcomes.items() if outcome == outcomes[SLOTWISE]]
+
+
+def long_commands(options: Namespace) -> Samples:
+    requests = stalls.requests(options.elements)
+    complete_keys_reply = f"--keys_output_limit={2 * options.elements}"  # by default, Dragonfly truncates the reply to KEYS
     with ExitStack() as stack:
-        servers = start(stack)
+        servers = products.start(stack, products.create() | products.create_dragonfly(options, UNDECLARED_KEYS, complete_keys_reply))
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda server: stalls.fill(server, options.elements), servers))
-        for title, request in stalls.requests(options.elements).items():
-            waits, times = by_figure(paired.alternate(servers, partial(stalls.measure, request=request), options.rounds))
-            headline = f"Longest wait for other keys during HGETALL of {options.elements:,} fields, ms" if title == "HGETALL" else ""
-            rows += [Row(title, waits, False, headline), Row(title, times)]
-    return Section(f"One command runs on {options.elements:,} elements or a large string, while four connections read other keys.\n"
-                   "Work after the reply is excluded.", rows, columns=["Others wait, ms", "Command, ms"])
+            list(pool.map(lambda server: stalls.fill(server, options.elements), servers.values()))
+        measured: dict[str, dict[str, list[tuple[float, float]]]] = {
+            name: {server: [] for server in servers_that_agree(servers, name, request)} for name, request in requests.items()
+        }
+        # Every round runs all the commands, because the page shows their times side by side.
+        for _ in range(options.rounds):
+            for name, by_server in measured.items():
+                one_round = paired.alternate([servers[server] for server in by_server], partial(stalls.measure, request=requests[name]), 1)
+                for rounds, new in zip(by_server.values(), one_round):
+                    rounds.extend(new)
+    return {name: by_figure(("wait_ms", "command_ms"), by_server) for name, by_server in measured.items()}
 
 
-def bytes_per_item(options: Namespace) -> Section:
-    rows = []
-    for shape in (shape._replace(items=options.elements) for shape in memory.SHAPES if shape.title in SHAPES):
+def bytes_per_item(options: Namespace) -> Samples:
+    samples: Samples = {}
+    for name, title in SHAPES.items():
+        shape = next(shape for shape in memory.SHAPES if shape.title == title)._replace(items=options.elements)
+        servers = products.create() | products.create_dragonfly(options, UNDECLARED_KEYS)
         with ThreadPoolExecutor() as pool:
-            sizes = list(pool.map(memory.bytes_per_item, map(SERVERS.of_kind, KINDS), [shape] * len(KINDS)))
-        rows.append(Row(shape.title, [[max(0, size)] for size in sizes], False, "Bytes per 64-byte string with a TTL" if "TTL" in shape.title else ""))
-    return Section(f"Resident set growth with {options.elements:,} items, measured once. Names have 13 to 17 bytes.",
-                   rows, columns=["Bytes per item"])
+            sizes = list(pool.map(partial(memory.bytes_per_item, shape=shape), servers.values()))
+        samples[name] = {"bytes": {server: [max(0, size)] for server, size in zip(servers, sizes)}}
+    return samples
 
 
-def snapshots(options: Namespace) -> Section:
+def snapshots(options: Namespace) -> Samples:
     keys = options.elements
 
-    def sample(product: tuple[str, support.Server, support.Server]) -> list[float]:
-        kind, saver, logger = product
-        return [*persistence.snapshot(saver, keys), persistence.full_sync(saver, SERVERS.of_kind(kind), keys),
-                persistence.restart(saver, keys), persistence.restart(logger, keys)]
+    def sample(name: str) -> list[float]:
+        return [*persistence.snapshot(saving[name], keys), persistence.full_sync(saving[name], SERVERS.of_kind(KINDS[name]), keys),
+                persistence.restart(saving[name], keys), persistence.restart(logging[name], keys)]
 
     with ExitStack() as stack:
-        saving, logging = start(stack, "--repl-diskless-sync-delay", "0"), start(stack, *AOF)
+        saving = products.start(stack, products.create("--repl-diskless-sync-delay", "0"))
+        logging = products.start(stack, products.create(*AOF))
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda server: persistence.fill(server, keys), saving + logging))
-        figures = by_figure(paired.alternate(list(zip(KINDS, saving, logging)), sample, options.rounds))
-    titles = ("BGSAVE, s", "Longest write meanwhile, ms", "Extra memory meanwhile, %", "Full sync, s", "Startup from a snapshot, s", "Startup from the AOF, s")
-    return Section(f"{keys:,} strings of 64 bytes. During BGSAVE and the sync, a client overwrites {persistence.WRITES_PER_SECOND:,} random keys per second.\n"
-                   "The AOF has one SET per key. Files are in the page cache. Syncs are timed from REPLICAOF.",
-                   [Row(*row) for row in zip(titles, figures)])
+            list(pool.map(lambda server: persistence.fill(server, keys), [*saving.values(), *logging.values()]))
+        measured = dict(zip(KINDS, paired.alternate(list(KINDS), sample, options.rounds)))
+    figures = ("bgsave_s", "longest_write_ms", "extra_memory_percent", "full_sync_s", "snapshot_startup_s", "aof_startup_s")
+    return {"strings": by_figure(figures, measured)}
 
 
-def failovers(options: Namespace) -> Section:
+def failovers(options: Namespace) -> Samples:
     def one_round(fault: signal.Signals) -> list[float]:
         with ExitStack() as stack, ThreadPoolExecutor(len(clusters.PRODUCTS)) as pool:
-            return list(pool.map(lambda nodes: clusters.failover(nodes, fault), clusters.start(stack, SERVERS, 3, "--cluster-node-timeout", "2000")))
+            started = clusters.start(stack, SERVERS, 3, "--cluster-node-timeout", str(NODE_TIMEOUT_MS))
+            return list(pool.map(lambda nodes: clusters.failover(nodes, fault), started))
 
-    rows, rounds = [], min(options.rounds, paired.ROUNDS_FOR_CONFIDENCE)  # each round needs new clusters
-    for name, fault in (("Killed", signal.SIGKILL), ("Paused", signal.SIGSTOP)):
-        safe, usual, *others = map(list, zip(*(one_round(fault) for _ in range(rounds))))
-        headlines = ("Cluster failover after a crash (2 s node timeout), s", "The same with Slotwise in lossless mode, s") if name == "Killed" else ("", "")
-        rows += [Row(name, [usual, *others], False, headlines[0]), Row(name, [safe, *others], False, headlines[1])]
-    return Section("From a primary's fault in an idle six-node cluster until its replica accepts a write, with `cluster-node-timeout 2000`.\n"
-                   f"The clusters run concurrently, {rounds} times. Only lossless mode, which has its own timeout, guarantees every acknowledged write.",
-                   rows, columns=["Seconds", "Lossless mode"])
+    faults = {"killed": signal.SIGKILL, "paused": signal.SIGSTOP}
+    rounds = min(options.rounds, paired.ROUNDS_FOR_CONFIDENCE)  # each round needs new clusters
+    samples: Samples = {}
+    for name, measured in zip(faults, paired.alternate(list(faults.values()), one_round, rounds)):
+        lossless, *ordinary = map(list, zip(*measured))
+        seconds = dict(zip(KINDS, ordinary))
+        samples[name] = {"seconds": seconds}
+        samples[f"{name}-lossless"] = {"seconds": seconds | {SLOTWISE: lossless}}
+    return samples
 
 
-def waiting(options: Namespace) -> Section:
-    rows = []
+def waiting(options: Namespace) -> Samples:
+    samples: Samples = {}
     with ExitStack() as stack:
-        safe, *usual = clusters.start(stack, SERVERS, 1)
-        cases = [*((nodes, waits) for waits in (False, True) for nodes in usual), (safe, False)]
-        for load, (clients, depth) in LOADS.items():
-            setups = clusters.writes(cases, clients, depth, options)
-            if len(lossless_kit.in_sync(safe[0])) != 2:
+        lossless, *ordinary = clusters.start(stack, SERVERS, 1)
+        cases = {(mode, server): (nodes, mode == "wait") for mode in ("plain", "wait") for server, nodes in zip(KINDS, ordinary)}
+        cases["lossless", SLOTWISE] = (lossless, False)
+        for load, (clients, depth) in CLUSTER_LOADS.items():
+            setups = dict(zip(cases, clusters.writes(list(cases.values()), clients, depth, options)))
+            if len(lossless_kit.in_sync(lossless[0])) != 2:
                 raise RuntimeError("The replica left the in-sync set, so writes did not wait for it. Use an idle machine.")
-            for title, compared, headline in ((load, setups[:3], "SET/s in a cluster with a replica, 1 client"), ("With WAIT", setups[3:6], ""),
-                                              ("Lossless", [setups[6], *setups[4:6]], "The same in lossless mode, peers with WAIT")):
-                rows += [Row(title, [setup.rates for setup in compared], True, headline if clients == 1 else ""),
-                         Row(title, [setup.cpu_us for setup in compared])]
-    return Section("A cluster of one primary and one replica, no AOF. WAIT follows each pipeline, and the peers use it against lossless mode.\n"
-                   "A real network adds its round trip.", rows, columns=["SET/s", "CPU, µs"])
+            plain, wait = ({server: setups[mode, server] for server in KINDS} for mode in ("plain", "wait"))
+            samples[f"{load}-plain"] = workloads.figures_of(plain)
+            samples[f"{load}-wait"] = workloads.figures_of(wait)
+            samples[f"{load}-lossless"] = workloads.figures_of(wait | {SLOTWISE: setups["lossless", SLOTWISE]})
+    return samples
 
 
-def real_scaling(options: Namespace) -> Section:
-    host, curves, rows = read_host(), [], []
-    own = Namespace(**vars(options) | {"shards": host.default_shard_counts(), "clients": None, "load_processes": None, "depth": 200})
-    largest = own.shards[-1]
+def real_scaling(options: Namespace) -> Samples:
+    """In place of a server's name, these samples have the number of shards, or the number of separate one-shard servers."""
+    host = read_host()
+    settings = {"shards": host.default_shard_counts(), "clients": None, "load_processes": None, "depth": workloads.SATURATING_DEPTH}
+    samples: Samples = {}
     for variant, names in (("default", ("get", "set", "mset", "eval")), ("replica", ("set",))):
         with ExitStack() as stack:
-            bench = scaling.Bench(own, host, variant, stack)
+            bench = scaling.Bench(Namespace(**vars(options) | settings), host, variant, stack)
             for name in names:
                 result = bench.measure(ROWS[name])
-                curves.append(result.curve())
-                setup = result.sharded[largest]
-                ratios = (paired.ratio(setup.rates, other.rates) for other in (result.sharded[1], result.separate[largest]))
-                rows.append([result.title + (", replica" if variant == "replica" else ""), number(statistics.median(setup.rates)),
-                             *(marked(ratio_text(ratio), ratio, True) for ratio in ratios), number(statistics.median(setup.cpu_us)),
-                             "yes" if setup.point().is_saturated else "no"])
-    method = (f"One CPU per shard, pipelines of {own.depth}. As many separate one-shard servers show what the machine allows. The load uses\n"
-              "spare CPUs, if any. Saturated means 90 % busy. Copying between cores is much of a cheap command's cost.")
-    head = [f"{largest} shards", "Requests/s", "Ratio to one shard", "To separate servers", "CPU, µs", "Saturated"]
-    charts = {SCALING_CHART: chart(curves, f"{len(host.cpus)} CPUs, pipelines of {own.depth}")} if len(own.shards) >= CHART_POINTS_MIN else {}
-    return Section(f"{method}\n\n{table(head, rows)}", charts=charts)
+                if result.title != ROWS[name].title:
+                    raise RuntimeError(f"The measurement is not valid: {result.title}. Use an idle machine.")
+                figures = samples[name if variant == "default" else f"{name}-{variant}"] = {}
+                for layout, setups in (("sharded", result.sharded), ("separate", result.separate)):
+                    figures[f"{layout}_rate"] = {str(count): setup.rates for count, setup in setups.items()}
+                    figures[f"{layout}_cpus_used"] = {str(count): setup.cpus_used for count, setup in setups.items()}
+    return samples
 
 
-def cost_of_shards(options: Namespace) -> Section:
+def cost_of_shards(options: Namespace) -> Samples:
+    """In place of a server's name, these samples have the number of shards."""
     counts = [1 << bit for bit in range(CHART_POINTS_MIN if options.quick else max(16, len(os.sched_getaffinity(0))).bit_length())]
-    costs = {}
+    samples: Samples = {}
     for workload in shard_cost.WORKLOADS:
-        samples = shard_cost.measure(counts, workload, options)
-        one = samples[1][0]
-        title = f"{workload.name}: {number(statistics.median(one))} µs with one shard"
-        costs[title] = {shards: [paired.ratio(cpu, one) for cpu in pair] for shards, pair in samples.items()}
-    return Section(f"To saturate it, the server is suspended while {shard_cost.CLIENTS} clients send, with `move-clients no`,\n"
-                   f"{len(shard_cost.VALUE)}-byte values and samples of {options.seconds / 2:g} s. With local keys, no request leaves its core.\n"
-                   "More shards than CPUs add context switches and hide contention, so this shows only overhead.\n"
-                   "Below saturation a request costs more, because fewer connections share a message between cores.", charts={COST_CHART: cost_chart(costs)})
+        measured = shard_cost.measure(counts, workload, options)
+        samples[workload.name] = {"local_keys_cpu_us": {str(shards): local for shards, (local, _) in measured.items()},
+                                  "any_keys_cpu_us": {str(shards): spread for shards, (_, spread) in measured.items()}}
+    return samples
 
 
-# The manual links to these headings.
-SECTIONS: dict[str, tuple[str, Callable[[Namespace], Section]]] = {
-    "throughput": ("Throughput", throughput),
-    "writes": ("Writes with the AOF", durable_writes),
-    "queues": ("Job queues", job_queues),
-    "latency": ("Latency at a fixed rate", latency),
-    "stalls": ("Stalls", long_commands),
-    "memory": ("Memory", bytes_per_item),
-    "persistence": ("Snapshots, restarts and full syncs", snapshots),
-    "failover": ("Failover", failovers),
-    "lossless": ("Lossless mode and WAIT", waiting),
-    "scaling": ("Scaling", real_scaling),
-    "cost": ("Many shards", cost_of_shards),
+SECTIONS: dict[str, Callable[[Namespace], Samples]] = {
+    "throughput": throughput,
+    "values": large_values,
+    "writes": durable_writes,
+    "aof": aof_cost,
+    "queues": job_queues,
+    "latency": latency,
+    "stalls": long_commands,
+    "memory": bytes_per_item,
+    "persistence": snapshots,
+    "failover": failovers,
+    "lossless": waiting,
+    "scaling": real_scaling,
+    "cost": cost_of_shards,
 }

@@ -33,10 +33,10 @@ class Workload(NamedTuple):
 
 
 WORKLOADS = [
-    Workload("GET", GET),
-    Workload("GET ×16", GET, 16),
-    Workload("MGET of 10", MGET),
-    Workload("SET ×16, AOF", SET, 16, "yes"),
+    Workload("get", GET),
+    Workload("get-pipelined", GET, 16),
+    Workload("mget", MGET),
+    Workload("set-pipelined-aof", SET, 16, "yes"),
 ]
 
 

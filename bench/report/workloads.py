@@ -1,25 +1,31 @@
 """The report's closed-loop workloads and job queues. Each gets new servers, so that no row inherits the state of another."""
 
+import functools
+import json
 import shutil
+import subprocess
 from argparse import Namespace
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import NamedTuple
 
-import programs
 import support
 
 from bench.common import paired
 from bench.queues.job_queues import LIBRARIES, Deployment, Library
+from bench.report import products
+from bench.report.products import ALWAYS, AOF, SERVERS
+from bench.report.samples import DRAGONFLY, SLOTWISE, Rounds
 from bench.throughput import peers
-from bench.throughput.scaling import Setup, await_replica
-from bench.throughput.scaling_rows import ROWS, Keyspace, Row, populate, prepare
+from bench.throughput.scaling import Setup, await_replica, progress
+from bench.throughput.scaling_load import Plan
+from bench.throughput.scaling_rows import ROWS, VALUE, Keyspace, Row, prepare
 
-KINDS = ("s", "r8", "v")  # in the order of the columns
-SERVERS = programs.Servers(shards=0)  # the default shard count
-AOF = ("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0")
-ALWAYS = (*AOF, "--appendfsync", "always")
 WORKERS = 3
+CLIENTS = 50
+DATA_BYTES_MAX = 64 << 20  # limits the number of keys when the values are large
+KB = 1024
+SATURATING_DEPTH = 200  # with pipelines this long, the server is the limit, and not the load generator
 
 # As in a queue library, the job's key is computed by the script, and has no hash tag.
 ENQUEUE = ("local job = redis.call('INCR', KEYS[1]) % 5000 "
@@ -28,92 +34,150 @@ JOB = Row("Job script", lambda draw: [("EVAL", ENQUEUE, 2, "queue:sequence", "qu
 
 
 class Workload(NamedTuple):
-    title: str
     row: Row
-    clients: int = 50
+    clients: int = CLIENTS
     depth: int = 1
-    arguments: tuple[str, ...] = ()
+    value_bytes: int = len(VALUE)  # of the strings that the servers hold at the start
+    directives: tuple[str, ...] = ()
     has_replica: bool = False
-    headlines: tuple[str, str, str] = ("", "", "")  # the README's titles for the rate, the CPU per request and p99
+
+    def keyspace(self, options: Namespace) -> Keyspace:
+        return Keyspace(min(options.keys, DATA_BYTES_MAX // self.value_bytes), zipf=False, tagged=False)
 
 
-CPU_HEADLINE = "CPU per request of those, µs"
-IN_MEMORY = [
-    Workload("GET, 1 client", ROWS["get"], clients=1),
-    Workload("GET", ROWS["get"], headlines=("GET/s, no pipeline", CPU_HEADLINE, "")),
-    Workload("GET ×16", ROWS["get"], depth=16, headlines=("GET/s, pipeline 16", "", "p99 of those, ms")),
-    Workload("SET ×16", ROWS["set"], depth=16),
-    Workload("MGET of 10", ROWS["mget"]),
-    Workload("MSET of 10 ×16", ROWS["mset"], depth=16),
-    Workload("EVAL, one key ×16", ROWS["eval"], depth=16),
-    Workload("Job script, 10 clients", JOB, clients=10),
-]
-DURABLE = [
-    Workload("SET ×16", ROWS["set"], 50, 16, AOF, headlines=("SET/s with the AOF (`everysec`), pipeline 16", "", "")),
-    Workload("SET, replica", ROWS["set"], 50, 1, AOF, True),
-    Workload("SET ×16, replica", ROWS["set"], 50, 16, AOF, True, ("The same with a replica", "", "")),
-    Workload("Job script, 10 clients, replica", JOB, 10, 1, AOF, True, ("Job scripts/s with the AOF and a replica, 10 clients", CPU_HEADLINE, "")),
-    Workload("SET, `always`", ROWS["set"], 50, 1, ALWAYS, headlines=("SET/s with `appendfsync always`, no pipeline", "", "")),
-    Workload("SET, 200 clients, `always`", ROWS["set"], 200, 1, ALWAYS),
-    Workload("SET ×16, `always`", ROWS["set"], 50, 16, ALWAYS),
-    Workload("MSET of 10, 4 clients, `always`", ROWS["mset"], 4, 1, ALWAYS),
-]
+def large_set(value_bytes: int, depth: int = 1, directives: tuple[str, ...] = ()) -> Workload:
+    value = "v" * value_bytes
+    return Workload(Row("SET", lambda draw: [("SET", draw.key(), value)]), depth=depth, value_bytes=value_bytes, directives=directives)
 
 
-def start(stack: ExitStack, *arguments: str) -> list[support.Server]:
-    return [stack.enter_context(SERVERS.of_kind(kind, *arguments)) for kind in KINDS]
+IN_MEMORY = {
+    "get-one-client": Workload(ROWS["get"], clients=1),
+    "get": Workload(ROWS["get"]),
+    "get-pipelined": Workload(ROWS["get"], depth=16),
+    "set-pipelined": Workload(ROWS["set"], depth=16),
+    "mget": Workload(ROWS["mget"]),
+    "mset-pipelined": Workload(ROWS["mset"], depth=16),
+    "eval-pipelined": Workload(ROWS["eval"], depth=16),
+}
+LARGE_VALUES = {
+    "get-4k": Workload(ROWS["get"], value_bytes=4 * KB),
+    "get-4k-pipelined": Workload(ROWS["get"], depth=16, value_bytes=4 * KB),
+    "get-32k": Workload(ROWS["get"], value_bytes=32 * KB),
+    "set-4k": large_set(4 * KB),
+    "set-4k-pipelined": large_set(4 * KB, depth=16),
+    "set-32k": large_set(32 * KB),
+    "set-4k-always": large_set(4 * KB, directives=ALWAYS),
+    "set-32k-always": large_set(32 * KB, directives=ALWAYS),
+}
+DURABLE = {
+    "set-pipelined": Workload(ROWS["set"], depth=16, directives=AOF),
+    "set-pipelined-replica": Workload(ROWS["set"], depth=16, directives=AOF, has_replica=True),
+    "job-replica": Workload(JOB, clients=10, directives=AOF, has_replica=True),
+    "set-always": Workload(ROWS["set"], directives=ALWAYS),
+    "set-pipelined-always": Workload(ROWS["set"], depth=16, directives=ALWAYS),
+    "mset-always": Workload(ROWS["mset"], clients=4, directives=ALWAYS),
+}
+# Where the load generator is the limit, the rate does not show what the AOF costs. It is not the limit under these two loads.
+AOF_COST = {
+    "saturated": Workload(ROWS["set"], depth=SATURATING_DEPTH),
+    "one-client": Workload(ROWS["set"], clients=1),
+}
+AOF_MODES = {"off": (), "everysec": AOF, "always": ALWAYS}
+ABSOLUTE_RATES = ("get-one-client", "get", "get-pipelined")
 
 
-def start_pairs(stack: ExitStack, *arguments: str) -> list[list[support.Server]]:
-    """A primary and its replica for each product."""
-    pairs = []
-    for kind, primary in zip(KINDS, start(stack, *arguments, "--repl-diskless-sync-delay", "0")):
-        pairs.append([primary, stack.enter_context(SERVERS.of_kind(kind, *arguments, "--replicaof", "127.0.0.1", str(primary.port)))])
-    for primary, _ in pairs:
-        await_replica(primary)
-    return pairs
+@functools.lru_cache(maxsize=1)
+def set_requests(keyspace: Keyspace, value_bytes: int) -> list[bytes]:
+    return [support.encode("SET", keyspace.string(index), b"v" * value_bytes) for index in range(keyspace.size)]
 
 
-def measure(workload: Workload, options: Namespace) -> list[list[Setup]]:
-    """The results by product and setting. Without the AOF, a peer has a second setting with I/O threads."""
-    keyspace = Keyspace(options.keys, zipf=False, tagged=False)
-    pipelines = prepare(workload.row, keyspace, workload.depth, workload.clients, 0)
+def fill(server: support.Server, workload: Workload, options: Namespace) -> None:
+    requests = set_requests(workload.keyspace(options), workload.value_bytes)
+    support.load_pipelined(("127.0.0.1", server.port), requests, len(b"+OK\r\n"), batch=min(2000, (1 << 20) // workload.value_bytes))
+    if workload.has_replica:
+        await_replica(server)
 
-    def fill(group: list[support.Server]) -> None:
-        with group[0].client() as client:
-            populate(client, keyspace, workload.clients)
-        if workload.has_replica:
-            await_replica(group[0])
 
+def plan_for(server: support.Server, workload: Workload, options: Namespace) -> Plan:
+    """Raises RuntimeError if the server answers the workload's requests with an error."""
+    return peers.plan_for(server, prepare(workload.row, workload.keyspace(options), workload.depth, workload.clients, 0))
+
+
+def figures_of(setups: Mapping[str, Setup]) -> dict[str, Rounds]:
+    return {"rate": {name: setup.rates for name, setup in setups.items()}, "cpu_us": {name: setup.cpu_us for name, setup in setups.items()}}
+
+
+def compare(groups: dict[str, list[support.Server]], workload: Workload, options: Namespace) -> dict[str, Rounds]:
+    """Measures the groups in the same rounds. A group is a primary and perhaps its replica. Dragonfly is left out if it refuses the workload."""
+    targets = {}
+    for name, group in groups.items():
+        fill(group[0], workload, options)
+        try:
+            targets[name] = (group, plan_for(group[0], workload, options))
+        except RuntimeError as error:
+            if name != DRAGONFLY:
+                raise
+            progress(f"    Dragonfly is not measured for {workload.row.title}: {error}")
+    setups = peers.compare(list(targets.values()), workload.clients, workload.depth, options)
+    return figures_of(dict(zip(targets, setups)))
+
+
+def start_singles(stack: ExitStack, servers: products.Servers) -> dict[str, list[support.Server]]:
+    return {name: [server] for name, server in products.start(stack, servers).items()}
+
+
+def measure(workload: Workload, options: Namespace) -> dict[str, Rounds]:
+    """Compares Slotwise with its peers. Dragonfly and the peers' I/O threads take part only in workloads without the AOF."""
     with ExitStack() as stack:
         if workload.has_replica:
-            groups = start_pairs(stack, *workload.arguments)
-        elif workload.arguments:
-            groups = [[server] for server in start(stack, *workload.arguments)]
+            groups = products.start_pairs(stack, *workload.directives)
+        elif workload.directives:
+            groups = start_singles(stack, products.create(*workload.directives))
         else:
-            groups = [[stack.enter_context(server)] for server in (SERVERS.slotwise(), *peers.peer_servers([]))]
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(fill, groups))
-        plan = peers.plan_for(groups[0][0], pipelines)
-        setups = peers.compare([(group, plan) for group in groups], workload.clients, workload.depth, options)
-    by_product: dict[str, list[Setup]] = {}
-    for setup in setups:
-        by_product.setdefault(setup.servers[0].name, []).append(setup)
-    return list(by_product.values())
+            threaded = products.create_with_io_threads() if workload.clients > 1 else {}  # one connection cannot use several threads
+            groups = start_singles(stack, products.create() | threaded | products.create_dragonfly(options))
+        return compare(groups, workload, options)
 
 
-def installed_libraries() -> list[Library]:
-    return [library for library in LIBRARIES.values() if shutil.which(library.interpreter) and library.installed.exists()]
+def measure_aof_cost(workload: Workload, options: Namespace) -> dict[str, Rounds]:
+    """Compares Slotwise with itself, in each of AOF_MODES."""
+    with ExitStack() as stack:
+        servers = {mode: SERVERS.slotwise(*directives) for mode, directives in AOF_MODES.items()}
+        return compare(start_singles(stack, servers), workload, options)
 
 
-def cpu_per_job(library: Library, options: Namespace) -> list[list[float]]:
-    """Microseconds by product and round."""
+def measure_absolute_rates(options: Namespace) -> Rounds:
+    """Slotwise's rate for each of ABSOLUTE_RATES. The workloads take turns in the same rounds, so that their rates can be compared."""
+    with ExitStack() as stack:
+        setups = {}
+        for name in ABSOLUTE_RATES:
+            workload = IN_MEMORY[name]
+            server = stack.enter_context(SERVERS.of_kind(products.KINDS[SLOTWISE]))
+            fill(server, workload, options)
+            setups[name] = peers.connect(stack, ([server], plan_for(server, workload, options)), workload.clients, options)
+        paired.alternate(ABSOLUTE_RATES, lambda name: setups[name].measure(options.seconds, IN_MEMORY[name].depth), options.rounds)
+    return figures_of(setups)["rate"]
+
+
+def installed_libraries() -> dict[str, Library]:
+    return {name: library for name, library in LIBRARIES.items() if shutil.which(library.interpreter) and library.installed.exists()}
+
+
+def library_version(name: str, library: Library) -> str:
+    if library.program.endswith(".js"):
+        return str(json.loads((library.installed / "package.json").read_text())["version"])
+    program = f"import importlib.metadata; print(importlib.metadata.version({name!r}))"
+    return subprocess.check_output([library.interpreter, "-c", program], text=True).strip()
+
+
+def cpu_per_job(library: Library, options: Namespace) -> Rounds:
+    """In microseconds."""
     jobs = max(1, round(library.jobs * options.seconds))
     with ExitStack() as stack:
-        deployments = [Deployment(stack, SERVERS.of_kind(kind, *AOF), library, False, WORKERS) for kind in KINDS]
-        for deployment in deployments:
+        deployments = {name: Deployment(stack, server, library, False, WORKERS) for name, server in products.create(*AOF).items()}
+        for deployment in deployments.values():
             support.wait_until(deployment.workers_are_blocked, 30, "the workers to start")
-        for deployment in deployments:
+        for deployment in deployments.values():
             deployment.run(3 * jobs)  # warm-up
-        paired.alternate(deployments, lambda deployment: deployment.measure(jobs), options.rounds)
-    return [deployment.cpu_us for deployment in deployments]
+        paired.alternate(list(deployments.values()), lambda deployment: deployment.measure(jobs), options.rounds)
+    return {name: deployment.cpu_us for name, deployment in deployments.items()}

@@ -30,16 +30,21 @@ def plan_for(server: support.Server, pipelines: Pipelines) -> Plan:
         return Plan(pipelines.prepared, checked_call(client, pipelines.samples[0]) * pipelines.sequences, b"")
 
 
-def compare(targets: list[Target], clients: int, depth: int, options: argparse.Namespace) -> list[Setup]:
-    """The results of each target. A pipeline counts as `depth` requests."""
+def connect(stack: ExitStack, target: Target, clients: int, options: argparse.Namespace) -> Setup:
+    """Connects the clients and warms the server up."""
+    (primary, *replicas), plan = target
     cpus = sorted(os.sched_getaffinity(0))
     placement = Placement(cpus, cpus, min(clients, -(-len(cpus) // CPUS_PER_LOAD_PROCESS)))
-    with ExitStack() as loads:
-        setups = []
-        for (primary, *replicas), plan in targets:
-            load = loads.enter_context(connected_load(plan, [primary.port], clients, placement.load_processes, cpus))
-            setups.append(setup := Setup([primary], load, placement, clients, replicas))
-            load.run(warm_up_seconds(options.seconds) if primary.name == "slotwise" else options.seconds)  # the peers move no clients
-            setup.await_replicas()
+    load = stack.enter_context(connected_load(plan, [primary.port], clients, placement.load_processes, cpus))
+    setup = Setup([primary], load, placement, clients, replicas)
+    load.run(warm_up_seconds(options.seconds) if primary.name == "slotwise" else options.seconds)  # only Slotwise moves clients by load
+    setup.await_replicas()
+    return setup
+
+
+def compare(targets: list[Target], clients: int, depth: int, options: argparse.Namespace) -> list[Setup]:
+    """The results of each target. A pipeline counts as `depth` requests."""
+    with ExitStack() as stack:
+        setups = [connect(stack, target, clients, options) for target in targets]
         paired.alternate(setups, lambda setup: setup.measure(options.seconds, depth), options.rounds)
     return setups
