@@ -3,6 +3,7 @@
 Each section says what is measured and why it matters, then shows its tables, and ends with the caveats.
 """
 
+import re
 import statistics
 import textwrap
 from collections.abc import Callable
@@ -22,6 +23,7 @@ from bench.throughput.scaling_rows import VALUE
 
 SCALING_CHART, COST_CHART = CHART_FILES = "scaling.svg", "shard-cost.svg"
 LINE_WIDTH = 150
+UNBREAKABLE = re.compile(r"\[[^]]*\]|`[^`]*`|\d (?:%|(?:s|KB|MB)\b)")
 HOW_TO_READ = "How to read the tables"
 SETUP = "The machine and the settings"
 MEASURE_YOUR_OWN = "Measure your own machine"
@@ -41,7 +43,9 @@ Part = str | Comparison | Chart  # a string is Markdown
 
 
 def paragraph(text: str) -> str:
-    return textwrap.fill(" ".join(text.split()), LINE_WIDTH, break_long_words=False, break_on_hyphens=False)
+    """Wraps the text anew. No line ends within a link, within code, or between a number and its unit."""
+    joined = UNBREAKABLE.sub(lambda match: match[0].replace(" ", "\0"), " ".join(text.split()))
+    return textwrap.fill(joined, LINE_WIDTH, break_long_words=False, break_on_hyphens=False).replace("\0", " ")
 
 
 def bullets(*items: str) -> str:
@@ -67,6 +71,15 @@ def without_dragonfly(conditions: Conditions, reason: str) -> list[Part]:
     return [paragraph(f"Dragonfly was not measured here, because {reason}.")] if DRAGONFLY in conditions.versions else []
 
 
+def note_if_faster(comparisons: list[tuple[list[float], list[float]]], feature: str) -> list[Part]:
+    """Each comparison has Slotwise's rates with and without a feature that only adds work. A clear gain would puzzle the reader."""
+    if all(printed_ratio(*rates).verdict(is_rate=True) != "better" for rates in comparisons):
+        return []
+    return [paragraph(f"""
+        In this run, a rate came out higher with {feature} than without it. Since {feature} only adds work, something else limited that rate, such
+        as the load generator with which the server shares its CPUs. Do not expect such a gain.""")]
+
+
 def throughput(samples: Samples, conditions: Conditions) -> list[Part]:
     titles = {
         "get-one-client": "GET from one client", "get": "GET", "get-pipelined": "GET in pipelines of 16", "set-pipelined": "SET in pipelines of 16",
@@ -81,8 +94,8 @@ def throughput(samples: Samples, conditions: Conditions) -> list[Part]:
             server spends on a request, which tells you how much hardware a given load needs."""),
         *rate_and_cpu(samples, titles),
         paragraph("""
-            Without pipelines, the load generator works about as hard as the server, so it can limit the rate of every server alike. In those
-            rows, the CPU time says more about the server than the rate does. Redis and Valkey each ran twice, with one I/O thread and with one
+            The load generator shares the CPUs with the server, and can limit the rate of every server alike, above all without pipelines. In
+            those rows, the CPU time says more about the server than the rate does. Redis and Valkey each ran twice, with one I/O thread and with one
             I/O thread per CPU, and each cell uses the setting that was better for the peer. With one client, they ran only with one I/O thread."""),
         paragraph("""
             For a sense of scale, these are Slotwise's absolute rates on this machine. The three loads took turns in rounds of their own, so you
@@ -102,10 +115,11 @@ def large_values(samples: Samples, conditions: Conditions) -> list[Part]:
         paragraph(f"""
             Cached pages, sessions and JSON documents often take several kilobytes. With such values, a server spends most of its time copying
             bytes, so the results for small values do not carry over. Here {workloads.CLIENTS} clients read or write values of 4 KB and 32 KB,
-            in a data set of up to {workloads.DATA_BYTES_MAX >> 20} MB."""),
+            in a data set of up to {workloads.DATA_BYTES_MAX >> 20} MB. As before, Redis and Valkey count with their better number of I/O threads,
+            except in the rows with the append-only file (AOF), where they have their default of one."""),
         *rate_and_cpu(samples, titles),
         paragraph(f"""
-            The last two rows turn on the append-only file (AOF), and each reply waits until its value is on disk. Those rows depend heavily on
+            In the last two rows, each reply waits until its value is on disk. Those rows depend heavily on
             the disk, so measure your own before you rely on them.{dragonfly} [More benchmarks](reference/benchmarks.md#value-sizes) has other
             sizes, up to 256 KB."""),
     ]
@@ -123,7 +137,8 @@ def durable_writes(samples: Samples, conditions: Conditions) -> list[Part]:
     return [
         paragraph(f"""
             A server whose data must survive a restart logs every write to the [append-only file](persistence.md#append-only-file) (AOF). Here
-            all servers have the AOF on, and each row names its `appendfsync` policy. The keys, the values and the {workloads.CLIENTS} clients
+            all servers have the AOF on, and each row names its `appendfsync` policy. Redis and Valkey have their default of one I/O thread.
+            The keys, the values and the {workloads.CLIENTS} clients
             are those of [Throughput](#throughput). The job script adds a job as a queue library would: it runs INCR, then HSET on a key whose
             name it computes, and then ZADD."""),
         *rate_and_cpu(samples, titles, " with the AOF"),
@@ -138,15 +153,12 @@ def durable_writes(samples: Samples, conditions: Conditions) -> list[Part]:
 def aof_cost(samples: Samples, conditions: Conditions) -> list[Part]:
     loads = {"saturated": f"SET from {workloads.CLIENTS} clients in pipelines of {workloads.SATURATING_DEPTH}", "one-client": "SET from one client"}
     lines = []
-    seems_faster = False
+    compared_rates = []
     for name, title in loads.items():
         rates, cpu = samples[name]["rate"], samples[name]["cpu_us"]
         for policy in ("everysec", "always"):
             lines.append([f"{title}, `{policy}`", ratio_cell(rates[policy], rates["off"], is_rate=True), ratio_cell(cpu[policy], cpu["off"], is_rate=False)])
-            seems_faster |= printed_ratio(rates[policy], rates["off"]).verdict(is_rate=True) == "better"
-    anomaly = paragraph("""
-        In this run, a rate came out higher with the AOF than without it. The AOF only adds work, so that row does not show its cost. It shows
-        an effect of sharing the CPUs with the load generator.""")
+            compared_rates.append((rates[policy], rates["off"]))
     return [
         paragraph("""
             This section helps you decide whether to turn on the AOF, and with which `appendfsync` policy. It compares Slotwise with itself: each
@@ -155,7 +167,7 @@ def aof_cost(samples: Samples, conditions: Conditions) -> list[Part]:
         paragraph("""
             The two loads are extremes. Long pipelines keep the server busy, so they show the work of logging, and each fsync covers many
             writes. A single client without pipelines shares its fsync with nobody, so with `always` it waits for the disk on every request."""),
-        *([anomaly] if seems_faster else []),
+        *note_if_faster(compared_rates, "the AOF"),
     ]
 
 
@@ -274,10 +286,11 @@ def waiting(samples: Samples, conditions: Conditions) -> list[Part]:
     modes = {"plain": "without waiting", "wait": "with WAIT", "lossless": "in lossless mode"}
     titles = {f"{load}-{mode}": f"SET from {clients}, {how}" for load, clients in loads.items() for mode, how in modes.items()}
 
-    def cost(load: str, mode: str) -> str:
-        return ratio_cell(samples[f"{load}-{mode}"]["rate"][SLOTWISE], samples[f"{load}-plain"]["rate"][SLOTWISE], is_rate=True)
+    def with_and_without(load: str, mode: str) -> tuple[list[float], list[float]]:
+        return samples[f"{load}-{mode}"]["rate"][SLOTWISE], samples[f"{load}-plain"]["rate"][SLOTWISE]
 
-    costs = [[f"SET from {clients}", cost(load, "wait"), cost(load, "lossless")] for load, clients in loads.items()]
+    waits = ("wait", "lossless")
+    costs = [[f"SET from {clients}", *(ratio_cell(*with_and_without(load, mode), is_rate=True) for mode in waits)] for load, clients in loads.items()]
     return [
         paragraph("""
             In [lossless mode](failover.md), a primary replies to a write only after its replica has it, and that wait costs throughput. The
@@ -286,6 +299,7 @@ def waiting(samples: Samples, conditions: Conditions) -> list[Part]:
         *rate_and_cpu(samples, titles, " in a cluster with a replica"),
         "The next table shows what the wait costs, by comparing Slotwise with itself in the same rounds.",
         table([with_direction(f"{RATE}, relative to Slotwise without waiting", is_rate=True), "With WAIT", "In lossless mode"], costs),
+        *note_if_faster([with_and_without(load, mode) for load in loads for mode in waits], "the wait"),
         "The primary and its replica ran on the same machine. A real network adds its round trip to every wait.",
         *without_dragonfly(conditions, "its clusters are set up with different commands"),
     ]
@@ -313,6 +327,8 @@ def scaling(samples: Samples, conditions: Conditions) -> list[Part]:
     lines = []
     for name, title in titles.items():
         sharded, separate = samples[name]["sharded_rate"], samples[name]["separate_rate"]
+        if any(samples[name]["full_syncs"][SLOTWISE]):
+            title += " (disturbed by a full sync)"
         lines.append([title, ratio_cell(sharded[largest], sharded["1"], is_rate=True), ratio_cell(sharded[largest], separate[largest], is_rate=True),
                       "yes" if is_saturated(samples[name], "sharded", largest) else "no"])
     charts = []

@@ -14,8 +14,9 @@ KINDS = {SLOTWISE: "s", REDIS: "r8", VALKEY: "v"}  # the test harness's names fo
 SERVERS = programs.Servers(shards=0)  # the default shard count
 AOF = ("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0")
 ALWAYS = (*AOF, "--appendfsync", "always")
-# Only for sections in which scripts merely create the data. With this flag, every script locks all of Dragonfly's threads.
-UNDECLARED_KEYS = "--default_lua_flags=allow-undeclared-keys"
+# Dragonfly's flags for the sections on stalls and memory. The first lets scripts create the data. It makes every script lock all threads, so it
+# must stay off where scripts are timed. Without the second, Dragonfly would truncate its reply to KEYS.
+LARGE_DATA_FLAGS = ("--default_lua_flags=allow-undeclared-keys", "--keys_output_limit=1000000000")
 
 Servers = dict[str, support.Server]  # by the name under which their samples are saved
 

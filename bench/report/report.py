@@ -96,7 +96,7 @@ def find_conditions(options: argparse.Namespace) -> Conditions:
         ours = info(servers[SLOTWISE], "everything")
         options.shards = sum(bool(re.fullmatch(r"shard\d+", name)) for name in ours)
         try:
-            servers |= products.start(stack, products.create_dragonfly(options))
+            servers |= products.start(stack, products.create_dragonfly(options, *products.LARGE_DATA_FLAGS))  # an unknown flag fails now
         except (OSError, RuntimeError) as error:
             sys.exit(f"{options.dragonfly} does not run as a Dragonfly server: {error}")
         versions = {name: info(server, "server").get(f"{name}_version", "") for name, server in servers.items()}

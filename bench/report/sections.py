@@ -12,7 +12,7 @@ import lossless_kit
 
 from bench.common import paired
 from bench.report import clusters, fixed_rate, persistence, products, shard_cost, stalls, workloads
-from bench.report.products import AOF, KINDS, SERVERS, UNDECLARED_KEYS
+from bench.report.products import AOF, KINDS, LARGE_DATA_FLAGS, SERVERS
 from bench.report.samples import DRAGONFLY, REDIS, SLOTWISE, VALKEY, Rounds, Samples
 from bench.server import memory
 from bench.throughput import scaling
@@ -80,9 +80,8 @@ def servers_that_agree(servers: products.Servers, name: str, request: stalls.Req
 
 def long_commands(options: Namespace) -> Samples:
     requests = stalls.requests(options.elements)
-    complete_keys_reply = f"--keys_output_limit={2 * options.elements}"  # by default, Dragonfly truncates the reply to KEYS
     with ExitStack() as stack:
-        servers = products.start(stack, products.create() | products.create_dragonfly(options, UNDECLARED_KEYS, complete_keys_reply))
+        servers = products.start(stack, products.create() | products.create_dragonfly(options, *LARGE_DATA_FLAGS))
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda server: stalls.fill(server, options.elements), servers.values()))
         measured: dict[str, dict[str, list[tuple[float, float]]]] = {
@@ -101,7 +100,7 @@ def bytes_per_item(options: Namespace) -> Samples:
     samples: Samples = {}
     for name, title in SHAPES.items():
         shape = next(shape for shape in memory.SHAPES if shape.title == title)._replace(items=options.elements)
-        servers = products.create() | products.create_dragonfly(options, UNDECLARED_KEYS)
+        servers = products.create() | products.create_dragonfly(options, *LARGE_DATA_FLAGS)
         with ThreadPoolExecutor() as pool:
             sizes = list(pool.map(partial(memory.bytes_per_item, shape=shape), servers.values()))
         samples[name] = {"bytes": {server: [max(0, size)] for server, size in zip(servers, sizes)}}
@@ -169,9 +168,8 @@ def real_scaling(options: Namespace) -> Samples:
             bench = scaling.Bench(Namespace(**vars(options) | settings), host, variant, stack)
             for name in names:
                 result = bench.measure(ROWS[name])
-                if result.title != ROWS[name].title:
-                    raise RuntimeError(f"The measurement is not valid: {result.title}. Use an idle machine.")
                 figures = samples[name if variant == "default" else f"{name}-{variant}"] = {}
+                figures["full_syncs"] = {SLOTWISE: [result.full_syncs]}
                 for layout, setups in (("sharded", result.sharded), ("separate", result.separate)):
                     figures[f"{layout}_rate"] = {str(count): setup.rates for count, setup in setups.items()}
                     figures[f"{layout}_cpus_used"] = {str(count): setup.cpus_used for count, setup in setups.items()}

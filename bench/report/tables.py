@@ -24,7 +24,8 @@ def number(value: float) -> str:
 
 
 def ratio_digits(value: float) -> str:
-    return f"{value:.3f}" if round(value, 3) < 0.1 else f"{value:.2f}"
+    """Two decimals, or two significant digits for a small ratio."""
+    return f"{value:#.2g}" if value < 0.1 else f"{value:.2f}"
 
 
 def printed_ratio(ours: Sequence[float], theirs: Sequence[float]) -> paired.Ratio:

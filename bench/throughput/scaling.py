@@ -113,6 +113,7 @@ class Result:
     variant: str
     sharded: dict[int, Setup]
     separate: dict[int, Setup]
+    full_syncs: int  # a replica that falls too far behind needs one, which disturbs the measurement
 
     def curve(self) -> Curve:
         ours, theirs = ([setup.point() for setup in group.values()] for group in (self.sharded, self.separate))
@@ -252,11 +253,12 @@ class Bench:
             paired.alternate([one, *sharded.values(), *separate.values()], sample, options.rounds)
         if self.counter("total_error_replies") != errors:
             raise RuntimeError(f"a server replied with errors during {row.title}")
-        title = row.title + (" (disturbed by a full sync)" if self.counter("sync_full") != full_syncs else "")
+        new_full_syncs = self.counter("sync_full") - full_syncs
+        title = row.title + (" (disturbed by a full sync)" if new_full_syncs else "")
         if self.variant == "aof":
             for server in self.servers:
                 rewrite_aof(server)
-        return Result(title, self.variant, {1: one, **sharded}, {1: one, **separate})
+        return Result(title, self.variant, {1: one, **sharded}, {1: one, **separate}, new_full_syncs)
 
 
 TABLE_HEAD = """\

@@ -135,6 +135,7 @@ def given_sections(bench, drift=lambda: 1):
         "failover": section(("killed", "paused", "killed-lossless", "paused-lossless"), "seconds"),
         "scaling": {name: dict.fromkeys(("sharded_rate", "separate_rate"), rounds(**by_count))
                     | dict.fromkeys(("sharded_cpus_used", "separate_cpus_used"), {count: [used] for count, used in by_count.items()})
+                    | {"full_syncs": {"slotwise": [0]}}
                     for name in ("get", "set", "mset", "eval", "set-replica")},
         "cost": {workload.name: dict.fromkeys(("local_keys_cpu_us", "any_keys_cpu_us"), rounds(**by_count)) for workload in bench.page.shard_cost.WORKLOADS},
         "lossless": {},
@@ -177,10 +178,11 @@ def test_every_table_says_which_direction_is_better(bench):
     assert len(heads) > 13 and [head for head in heads if not re.search(r"\((higher|lower) is better\)", head)] == []
 
 
-def test_the_page_says_so_if_the_aof_seems_to_make_writes_faster(bench):
+@pytest.mark.parametrize("section, workload, server", [("aof", "saturated", "everysec"), ("lossless", "pipelined-lossless", "slotwise")])
+def test_the_page_says_so_if_extra_work_seems_to_make_writes_faster(bench, section, workload, server):
     results = bench.samples.Results(conditions(bench), given_sections(bench))
     assert "came out higher" not in bench.page.page(results, "")
-    results.sections["aof"]["saturated"]["rate"]["everysec"] = [130] * ROUNDS
+    results.sections[section][workload]["rate"][server] = [200_000] * ROUNDS
     assert "came out higher" in bench.page.page(results, "")
 
 
