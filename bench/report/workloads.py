@@ -87,13 +87,16 @@ ABSOLUTE_RATES = ("get-one-client", "get", "get-pipelined")
 
 
 @functools.lru_cache(maxsize=1)
-def set_requests(keyspace: Keyspace, value_bytes: int) -> list[bytes]:
-    return [support.encode("SET", keyspace.string(index), b"v" * value_bytes) for index in range(keyspace.size)]
+def fill_requests(keyspace: Keyspace, value_bytes: int) -> list[bytes]:
+    """Large MSETs, because with `appendfsync always` the peers would sync after every few single SETs."""
+    value = b"v" * value_bytes
+    keys = [keyspace.string(index) for index in range(keyspace.size)]
+    step = min(2000, (1 << 20) // value_bytes)
+    return [support.encode("MSET", *(argument for key in keys[first:first + step] for argument in (key, value))) for first in range(0, len(keys), step)]
 
 
 def fill(server: support.Server, workload: Workload, options: Namespace) -> None:
-    requests = set_requests(workload.keyspace(options), workload.value_bytes)
-    support.load_pipelined(("127.0.0.1", server.port), requests, len(b"+OK\r\n"), batch=min(2000, (1 << 20) // workload.value_bytes))
+    support.load_pipelined(("127.0.0.1", server.port), fill_requests(workload.keyspace(options), workload.value_bytes), len(b"+OK\r\n"), batch=1)
     if workload.has_replica:
         await_replica(server)
 
