@@ -127,12 +127,12 @@ def large_values(samples: Samples, conditions: Conditions) -> list[Part]:
 
 def durable_writes(samples: Samples, conditions: Conditions) -> list[Part]:
     titles = {
-        "set-pipelined": "SET in pipelines of 16, `everysec`",
-        "set-pipelined-replica": "SET in pipelines of 16, `everysec`, with a replica",
-        "job-replica": "Job script from 10 clients, `everysec`, with a replica",
-        "set-always": "SET, `always`",
-        "set-pipelined-always": "SET in pipelines of 16, `always`",
-        "mset-always": "MSET of 10 keys from 4 clients, `always`",
+        "set-pipelined": "SET in pipelines of 16, `appendfsync everysec`",
+        "set-pipelined-replica": "SET in pipelines of 16, `appendfsync everysec`, with a replica",
+        "job-replica": "Job script from 10 clients, `appendfsync everysec`, with a replica",
+        "set-always": "SET, `appendfsync always`",
+        "set-pipelined-always": "SET in pipelines of 16, `appendfsync always`",
+        "mset-always": "MSET of 10 keys from 4 clients, `appendfsync always`",
     }
     return [
         paragraph(f"""
@@ -141,7 +141,7 @@ def durable_writes(samples: Samples, conditions: Conditions) -> list[Part]:
             The keys, the values and the {workloads.CLIENTS} clients
             are those of [Throughput](#throughput). The job script adds a job as a queue library would: it runs INCR, then HSET on a key whose
             name it computes, and then ZADD."""),
-        *rate_and_cpu(samples, titles, " with the AOF"),
+        *rate_and_cpu(samples, titles, " with the append-only file"),
         paragraph("""
             With `always`, a reply waits until the write is on disk. That does not have to make the disk the limit, because all three servers
             cover the writes of many clients with one fsync (group commit). The fewer the clients and the slower the disk, the more the time of

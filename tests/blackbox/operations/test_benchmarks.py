@@ -146,7 +146,7 @@ def test_the_report_compares_three_servers(scratch):
     assert done.returncode == 0, done.stderr
     report = (scratch / "performance.md").read_text()
     assert re.search(r"Slotwise \S+, Redis 8\S+ and Valkey 9", report) and "Dragonfly was not measured in this run" in report
-    for title in ("SET in pipelines of 16, `everysec`, with a replica", "SET, `always`", "SET from one client, `always`"):
+    for title in ("SET in pipelines of 16, `appendfsync everysec`, with a replica", "SET, `appendfsync always`", "SET from one client, `always`"):
         assert has_row(report, title, RATIO, RATIO), report
     for title in ("HGETALL", "Duration of BGSAVE, in seconds"):
         assert has_row(report, title, r"[\d,.]+", RATIO, RATIO), report
