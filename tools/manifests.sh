@@ -24,7 +24,7 @@ generate() {
         # Removes what only concerns Helm: its comments, its labels and annotations, and the hash in the name of the Job.
         printf '%s\n' "$rendered" | sed -E \
             -e '1d' -e '/^# Source: /d' -e '/^ *$/d' \
-            -e '/helm\.sh\/|app\.kubernetes\.io\/(managed-by|version):/d' \
+            -e '/helm\.sh\/|slotwise\/pod-checksum|app\.kubernetes\.io\/(managed-by|version):/d' \
             -e 's/^(  name: slotwise-create)-[0-9a-f]{8}$/\1/'
     } >"$file"
 }

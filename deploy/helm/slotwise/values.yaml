@@ -13,7 +13,7 @@ fullnameOverride: ""
 image:
   # Build the image from the Dockerfile, push it to your registry, and give its name here.
   repository: slotwise
-  # The default is the chart's appVersion.
+  # A tag in quotes, a digest (sha256:...), or both (TAG@sha256:...). The default is the chart's appVersion.
   tag: ""
   # The default is that of Kubernetes: Always for the tag "latest", and otherwise IfNotPresent.
   pullPolicy: ""
@@ -109,6 +109,8 @@ backup:
   schedule: "0 * * * *"
   # How many of the newest backups to keep.
   keep: 48
+  # After how many seconds an unfinished backup fails. No other backup starts until then.
+  deadlineSeconds: 21600
   # A PersistentVolumeClaim to write to. By default the chart creates one, with the following size and storage class.
   existingClaim: ""
   size: 50Gi
@@ -145,3 +147,7 @@ terminationGracePeriodSeconds: 120
 # More volumes for the servers, such as a Secret that an "include" directive reads.
 extraVolumes: []
 extraVolumeMounts: []
+
+# If true, an upgrade may restart servers while others are not ready, remove the password, or turn TLS off.
+# Give it with --set for one upgrade, and keep it out of your values file.
+allowUnsafeUpgrade: false

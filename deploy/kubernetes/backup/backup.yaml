@@ -24,6 +24,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
+      activeDeadlineSeconds: 21600 # otherwise a pod that cannot start would block all later backups
       template:
         metadata:
           labels:

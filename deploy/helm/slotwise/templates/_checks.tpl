@@ -17,6 +17,28 @@
   {{- end -}}
 {{- end -}}
 
+{{- $memoryLimit := get (.Values.resources.limits | default dict) "memory" -}}
+{{- $maxmemory := include "slotwise.maxmemory" . -}}
+{{- if and $memoryLimit $maxmemory -}}
+  {{- if gt (include "slotwise.redisBytes" $maxmemory | float64) (include "slotwise.quantity" $memoryLimit | float64) -}}
+    {{- fail (printf "maxmemory (%s) is above resources.limits.memory (%v), so the server would be killed before it is full." $maxmemory $memoryLimit) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- range $value, $size := dict "storage.size" .Values.storage.size "backup.size" .Values.backup.size -}}
+  {{- if lt (include "slotwise.quantity" $size | float64) 1e6 -}}
+    {{- fail (printf "%s is %v, which is less than a megabyte. Give it a unit, as in 10Gi." $value $size) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if regexMatch "@|:[^/]*$" .Values.image.repository -}}
+  {{- fail (printf "image.repository (%s) includes a tag or a digest. Move that part to image.tag." .Values.image.repository) -}}
+{{- end -}}
+{{- /* A number cannot be turned back into the tag: YAML reads 1.0 as 1, and 1.10 as 1.1. */ -}}
+{{- if not (kindIs "string" .Values.image.tag) -}}
+  {{- fail "image.tag was read as a number. Put it in quotes in a values file, or use --set-string image.tag=TAG." -}}
+{{- end -}}
+
 {{- range $label, $_ := .Values.podLabels -}}
   {{- if has $label (list "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component") -}}
     {{- fail (printf "podLabels cannot set %q, because the chart sets that label." $label) -}}
@@ -48,9 +70,11 @@ Refuses an upgrade that would harm the running servers, or that Kubernetes would
 {{- $name := include "slotwise.name" . -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
   {{- $arguments := list -}}
+  {{- $environment := list -}}
   {{- range .spec.template.spec.containers -}}
     {{- if eq .name "slotwise" -}}
       {{- $arguments = .args -}}
+      {{- $environment = .env -}}
     {{- end -}}
   {{- end -}}
 
@@ -93,6 +117,50 @@ Refuses an upgrade that would harm the running servers, or that Kubernetes would
   {{- end -}}
   {{- if not $isSameStorage -}}
     {{- fail (printf "Kubernetes cannot change the storage of the StatefulSet %s. See \"Enlarge the volumes\" in docs/reference/helm.md." $name) -}}
+  {{- end -}}
+
+  {{- if not $.Values.allowUnsafeUpgrade -}}
+    {{- $advice := "Pass all of the release's values with --values. If you do want that change, add --set allowUnsafeUpgrade=true." -}}
+    {{- range $environment -}}
+      {{- if and (eq .name "SLOTWISE_PASSWORD") (not $.Values.auth.existingSecret) -}}
+        {{- /* An optional Secret that does not exist gives the servers no password. */ -}}
+        {{- $source := dig "valueFrom" "secretKeyRef" dict . -}}
+        {{- if or (not $source.optional) (lookup "v1" "Secret" $.Release.Namespace $source.name) -}}
+          {{- fail (printf "These values would remove the password of %s, because auth.existingSecret is empty. %s" $name $advice) -}}
+        {{- end -}}
+      {{- end -}}
+    {{- end -}}
+    {{- if and (has "--tls-port" $arguments) (not $.Values.tls.existingSecret) -}}
+      {{- fail (printf "These values would turn TLS off for %s, because tls.existingSecret is empty. %s" $name $advice) -}}
+    {{- end -}}
+
+    {{- /* With the podManagementPolicy Parallel, Kubernetes stops a pod for an update even while another one is down. */ -}}
+    {{- $ready := dig "status" "readyReplicas" 0 . | int -}}
+    {{- $restartsPods := ne (dig "metadata" "annotations" "slotwise/pod-checksum" "" .) (include "slotwise.serverPod" $ | sha256sum) -}}
+    {{- if and (ne $mode "single") $restartsPods (lt $ready $running) -}}
+      {{- $advice = "Wait until all are ready. If this upgrade is the repair, add --set allowUnsafeUpgrade=true." -}}
+      {{- fail (printf "Only %d of the %d servers of %s are ready, and these values would restart servers. %s" $ready $running $name $advice) -}}
+    {{- end -}}
+  {{- end -}}
+{{- else -}}
+  {{- include "slotwise.checkRename" . -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+Refuses an upgrade if the release's servers run under another name.
+A parent chart can include this chart several times, each under an alias. The label helm.sh/chart starts with that alias.
+*/}}
+{{- define "slotwise.checkRename" -}}
+{{- if .Release.IsUpgrade -}}
+  {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+    {{- $labels := .metadata.labels | default dict -}}
+    {{- $isOfThisRelease := eq (get $labels "app.kubernetes.io/instance") $.Release.Name -}}
+    {{- $isOfThisChart := regexMatch (printf "^%s-[0-9]+[.]" $.Chart.Name) (get $labels "helm.sh/chart") -}}
+    {{- if and $isOfThisRelease $isOfThisChart -}}
+      {{- $old := .metadata.name -}}
+      {{- fail (printf "These values would replace %s with %s, whose volumes are empty. Set fullnameOverride=%s." $old (include "slotwise.name" $) $old) -}}
+    {{- end -}}
   {{- end -}}
 {{- end -}}
 {{- end }}

@@ -79,7 +79,9 @@ securityContext:
 
 {{/* The fields of a container that runs the Slotwise image. */}}
 {{- define "slotwise.containerFields" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion | toString -}}
+{{- $separator := hasPrefix "sha256:" $tag | ternary "@" ":" -}}
+image: {{ print .Values.image.repository $separator $tag | quote }}
 {{- with .Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

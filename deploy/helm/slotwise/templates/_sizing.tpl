@@ -8,6 +8,13 @@
 {{ mulf (float64 $number) $factor }}
 {{- end }}
 
+{{/* The number of bytes that a size in Redis's notation stands for, such as 1024 for "1kb". */}}
+{{- define "slotwise.redisBytes" -}}
+{{- $number := regexFind "^[0-9]+" . -}}
+{{- $factors := dict "" 1 "b" 1 "k" 1e3 "kb" 0x1p10 "m" 1e6 "mb" 0x1p20 "g" 1e9 "gb" 0x1p30 -}}
+{{ mulf (float64 $number) (get $factors (trimPrefix $number . | lower)) }}
+{{- end }}
+
 {{/* How much of a resource a server may use: its limit, or else its request, or else 0. The arguments are "resources" and "resource". */}}
 {{- define "slotwise.available" -}}
 {{- $limit := get (.resources.limits | default dict) .resource -}}

@@ -31,6 +31,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
+      activeDeadlineSeconds: {{ int $backup.deadlineSeconds }} # otherwise a pod that cannot start would block all later backups
       template:
         metadata:
           labels:

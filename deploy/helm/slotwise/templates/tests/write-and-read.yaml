@@ -55,7 +55,13 @@ spec:
               expect cluster_state:ok -h "$host" cluster info
               {{- if .Values.cluster.lossless }}
               expect cluster_lossless_in_sync:1 -h "$host" cluster info
+              expect cluster_lossless_single_copy_groups:0 -h "$host" cluster info
               {{- end }}
+              # A pod that has lost its volume comes back as an empty primary, and leaves its partner without a replica.
+              if [ "$(cli -h "$host" info replication | grep -cE '^(role:master|connected_slaves:0)')" = 2 ]; then
+                  echo "FAILED: $host is a primary without a replica. See 'Replace a lost volume' in docs/reference/helm.md."
+                  exit 1
+              fi
               write_and_read -c -h "$host"
           done
           {{- end }}
