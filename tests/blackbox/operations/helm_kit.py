@@ -1,4 +1,4 @@
-"""Runs Helm on the chart, and a Kubernetes API server on loopback to install it into."""
+"""Runs Helm on the chart, a Kubernetes API server on loopback to install it into, and the chart's containers under crun."""
 
 import json
 import os
@@ -8,9 +8,11 @@ from contextlib import ExitStack
 
 import programs
 import yaml
-from example_kit import DEPLOY
-from support import ROOT, free_port, wait_until
-from tls_kit import openssl
+from example_kit import DEPLOY, Kubernetes
+from lossless_kit import PATIENT
+from manual_kit import FENCE
+from support import ROOT, WAIT_SECONDS_MIN, free_port, wait_until
+from tls_kit import Authority, openssl
 
 CHART = DEPLOY / "helm/slotwise"
 MODES = ["single", "group", "cluster"]
@@ -34,6 +36,11 @@ EVERYTHING = {
     "extraVolumeMounts": [{"name": "users", "mountPath": "/etc/users"}],
     "directives": ["include /etc/users/users.conf"],
 }
+NAME = "cache-slotwise"
+PASSWORD = "--two words \"a\" 'b' $HOME $(POD) $$ `c` \\x41 * #ä"
+SECURE = {"auth": {"existingSecret": "credentials", "passwordKey": "redis-password"}, "tls": {"existingSecret": "certificate"}}
+# Timeouts that suit a busy machine, and no delays that only slow the tests down.
+TIMING = [" ".join(PATIENT).removeprefix("--"), "repl-diskless-sync-delay 0"]
 
 
 def program(name):
@@ -77,6 +84,59 @@ def hook_of(one):
 def only(objects, kind):
     [found] = [one for one in objects if one["kind"] == kind]
     return found
+
+
+def blocks_of(heading, language):
+    """The code blocks in one language that docs/reference/helm.md has between a heading and the next one."""
+    page = (ROOT / "docs/reference/helm.md").read_text()
+    section = page.split(f"## {heading}\n")[1].split("\n##")[0]
+    blocks = [block for block_language, block in FENCE.findall(section) if block_language == language]
+    assert blocks, heading
+    return blocks
+
+
+class Release(Kubernetes):
+    """The release "cache" of the chart, with the Secrets that SECURE names."""
+
+    def __init__(self, image, directory, values):
+        super().__init__(image, directory, PASSWORD)
+        self.values = values
+        self.objects = render(values)
+        authority = Authority(directory)
+        certificate, key = authority.sign("server", extensions=f"subjectAltName=DNS:{NAME}.shop.svc,DNS:*.{NAME}.shop.svc")
+        files = {"ca.crt": authority.certificate, "tls.crt": certificate, "tls.key": key}
+        self.secrets = {"credentials": {"redis-password": PASSWORD}, "certificate": {name: path.read_text() for name, path in files.items()}}
+
+    def install(self):
+        self.apply([one for one in self.objects if not hook_of(one) and one["kind"] != "CronJob"])
+
+    def cli(self, name, *words):
+        return self.containers[name].execute("sh", "-c", 'exec redis-cli $CLI_TLS_OPTIONS "$@"', "sh", *words).stdout.strip()
+
+    def outcome(self, workload):
+        """The exit status and the log of a Pod or Job."""
+        container = self.start_once(workload)
+        return container.process.wait(2 * WAIT_SECONDS_MIN), container.log
+
+    def helm_test(self):
+        return self.outcome(only(self.objects, "Pod"))
+
+    def check_size(self, values):
+        """The outcome of the hook that precedes an upgrade to other values."""
+        [hook] = [one for one in render(self.values | values) if hook_of(one) == "pre-upgrade,pre-rollback"]
+        return self.outcome(hook)
+
+    def back_up(self):
+        """Runs the CronJob once. Returns the backup, which is a file or a directory."""
+        self.run_jobs(self.objects, "CronJob")
+        [backup] = (self.dir / f"backups-{NAME}-backup").glob("slotwise-*")
+        return backup
+
+    def check_that_it_is_closed(self, pod, port=6379):
+        container = self.containers[pod]
+        assert container.shell(f"env -u REDISCLI_AUTH redis-cli $CLI_TLS_OPTIONS -p {port} ping").startswith("NOAUTH")
+        assert container.shell(f"redis-cli -p {port} ping") == "", "a client without TLS"
+        assert container.shell(f"redis-cli --tls --cacert /tls/ca.crt -p {port} ping") == "", "a client without a certificate"
 
 
 class ApiServer(ExitStack):
@@ -144,6 +204,11 @@ class Namespace:
 
     def get(self, kinds):
         return json.loads(output_of(self.kubectl("get", kinds, "--output", "json")))["items"]
+
+    def set_ready(self, name, count):
+        """Reports how many pods of a StatefulSet are ready, as its controller would."""
+        status = json.dumps({"status": {"replicas": count, "readyReplicas": count}})
+        output_of(self.kubectl("patch", "statefulset", name, "--subresource", "status", "--type", "merge", "--patch", status))
 
     def helm(self, *arguments, text=None):
         return run("helm", "--namespace", self.name, *arguments, text=text, kubeconfig=self.kubeconfig)

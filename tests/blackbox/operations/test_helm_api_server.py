@@ -4,13 +4,15 @@ No pod runs here. test_helm_containers.py runs the containers.
 """
 
 import copy
+import json
+import shutil
 import tempfile
 from pathlib import Path
 
 import pytest
 import support
 from example_kit import DEPLOY, pod_of, template_of
-from helm_kit import EVERYTHING, MODES, ApiServer, Namespace, error_of, objects_in, only, output_of
+from helm_kit import CHART, EVERYTHING, MODES, NAME, SECURE, ApiServer, Namespace, blocks_of, error_of, objects_in, only, output_of
 
 MANIFESTS_OF_0_5_0 = support.ROOT / "tests/blackbox/stored/kubernetes-0.5.0"
 WORKLOADS = "statefulsets,deployments,jobs,cronjobs"
@@ -69,6 +71,7 @@ def test_a_release_is_installed_upgraded_rolled_back_and_uninstalled(namespace, 
     assert f".{namespace.name}.svc:" in notes and "NONE" in notes
     check_release(namespace)
 
+    namespace.set_ready(NAME, {"single": 1, "group": 3, "cluster": 6}[mode])
     for tag in ("first", "second"):  # the second upgrade changes the pods of existing Jobs
         notes = output_of(namespace.upgrade(EVERYTHING | storage | {"image": {"tag": tag}}))
     assert "in the Secret credentials" in notes
@@ -103,12 +106,52 @@ def test_an_upgrade_that_would_harm_the_servers_changes_nothing(namespace):
         ("single", {"storage": {"size": "20Gi"}}, "Enlarge the volumes"),
         ("single", {"storage": {"className": "fast"}}, "Enlarge the volumes"),
         ("single", {"storage": {"enabled": False}}, "Enlarge the volumes"),
+        ("single", {"fullnameOverride": "other"}, f"Set fullnameOverride={releases['single']}-slotwise."),
         ("group", {"group": {"members": 5}}, "cannot change group.members"),
         ("group", {"group": {"name": "other"}}, "cannot change group.name"),
         ("cluster", {"cluster": {"nodes": 8}}, f"scale.sh 8 --name {releases['cluster']}-slotwise -n {namespace.name}"),
     ]:
         assert message in error_of(namespace.upgrade({"mode": mode} | values, release=releases[mode]))
     assert namespace.get(WORKLOADS) == before
+
+
+@pytest.mark.parametrize("mode, servers", [("group", 3), ("cluster", 6)])
+def test_an_upgrade_restarts_no_server_while_another_one_is_down(namespace, mode, servers):
+    values = {"mode": mode}
+    new_image = values | {"image": {"tag": "new"}}
+    output_of(namespace.install(values))
+    assert f"Only 0 of the {servers} servers" in error_of(namespace.upgrade(new_image))
+    namespace.set_ready(NAME, servers - 1)
+    assert f"Only {servers - 1} of the {servers} servers" in error_of(namespace.upgrade(new_image))
+    output_of(namespace.upgrade(values | {"backup": {"enabled": True}}))  # restarts no server
+    output_of(namespace.upgrade(new_image | {"allowUnsafeUpgrade": True}))
+    assert "allowUnsafeUpgrade" in error_of(namespace.upgrade(values))
+    namespace.set_ready(NAME, servers)
+    output_of(namespace.upgrade(values))
+
+
+def test_an_upgrade_removes_the_password_or_tls_only_on_request(namespace):
+    output_of(namespace.install(SECURE))
+    assert "would remove the password" in error_of(namespace.upgrade({"image": {"tag": "new"}}))
+    assert "would turn TLS off" in error_of(namespace.upgrade({"auth": SECURE["auth"]}))
+    output_of(namespace.upgrade(SECURE | {"image": {"tag": "new"}}))  # a single server need not be ready
+    assert "NONE" in output_of(namespace.upgrade({"allowUnsafeUpgrade": True}))
+
+
+def test_taking_over_the_manifests_keeps_their_password_if_they_have_one(namespace):
+    def take_over():
+        return namespace.install({}, "--take-ownership", "--force-conflicts", release="slotwise")
+
+    output_of(namespace.kubectl("apply", "--filename", MANIFESTS_OF_0_5_0 / "single.yaml"))
+    output_of(namespace.kubectl("create", "secret", "generic", "slotwise", "--from-literal=password=secret"))
+    assert "would remove the password" in error_of(take_over())
+    output_of(namespace.kubectl("delete", "secret", "slotwise"))
+    output_of(take_over())
+
+
+def test_the_restore_pod_of_the_manual_is_admitted(namespace):
+    [manifest] = blocks_of("Prepare the restore", "yaml")
+    output_of(namespace.create(objects_in(manifest.replace("NAME", NAME).replace("NUMBER", "0")), "--dry-run=server"))
 
 
 def test_an_upgrade_follows_the_size_that_scale_sh_has_set(namespace):
@@ -157,9 +200,24 @@ def test_the_example_with_sentinels_is_admitted(namespace):
 def test_a_release_takes_over_an_installation_of_the_manifests(namespace):
     output_of(namespace.kubectl("apply", "--filename", MANIFESTS_OF_0_5_0 / "group.yaml"))
     [old] = namespace.get("statefulsets")
+    namespace.set_ready("slotwise", 3)
     options = ("--take-ownership", "--force-conflicts")
     assert "cannot change group.name" in error_of(namespace.install({"mode": "group"}, *options, release="slotwise"))
     output_of(namespace.install({"mode": "group", "group": {"name": "jobs"}, "auth": {"existingSecret": "slotwise"}}, *options, release="slotwise"))
     [new] = namespace.get("statefulsets")
     assert new["metadata"]["uid"] == old["metadata"]["uid"]
     assert "--maxmemory" in pod_of(new)["containers"][0]["args"]
+
+
+def test_a_parent_chart_can_add_a_second_copy_of_the_chart(namespace, scratch):
+    """The StatefulSet of the first copy belongs to the same release, but must not be taken for the second copy under an old name."""
+    def deploy(aliases):
+        dependencies = [{"name": "slotwise", "version": "*", "alias": alias} for alias in aliases]
+        (scratch / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}))
+        names = ",".join(f"{alias}.fullnameOverride={alias}" for alias in aliases)
+        output_of(namespace.helm("upgrade", "--install", "shop", scratch, "--set", names))
+
+    shutil.copytree(CHART, scratch / "charts/slotwise")
+    deploy(["cache"])
+    deploy(["cache", "jobs"])
+    assert [servers["metadata"]["name"] for servers in namespace.get("statefulsets")] == ["cache", "jobs"]

@@ -8,64 +8,12 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from example_kit import DEPLOY, Kubernetes, pod_of
-from helm_kit import hook_of, only, render
+from example_kit import DEPLOY, pod_of
+from helm_kit import EVERYTHING, MODES, NAME, SECURE, TIMING, Release, hook_of, only, render
 from image_kit import Container
-from lossless_kit import PATIENT
 from support import WAIT_SECONDS_MIN, wait_until
-from tls_kit import Authority
 
 pytestmark = pytest.mark.root
-
-NAME = "cache-slotwise"
-PASSWORD = "--two words \"a\" 'b' $HOME $(POD) $$ `c` \\x41 * #ä"
-SECURE = {"auth": {"existingSecret": "credentials", "passwordKey": "redis-password"}, "tls": {"existingSecret": "certificate"}}
-# Timeouts that suit a busy machine, and no delays that only slow the tests down.
-TIMING = [" ".join(PATIENT).removeprefix("--"), "repl-diskless-sync-delay 0"]
-
-
-class Release(Kubernetes):
-    """The release "cache" of the chart, with the Secrets that SECURE names."""
-
-    def __init__(self, image, directory, values):
-        super().__init__(image, directory, PASSWORD)
-        self.values = values
-        self.objects = render(values)
-        authority = Authority(directory)
-        certificate, key = authority.sign("server", extensions=f"subjectAltName=DNS:{NAME}.shop.svc,DNS:*.{NAME}.shop.svc")
-        files = {"ca.crt": authority.certificate, "tls.crt": certificate, "tls.key": key}
-        self.secrets = {"credentials": {"redis-password": PASSWORD}, "certificate": {name: path.read_text() for name, path in files.items()}}
-
-    def install(self):
-        self.apply([one for one in self.objects if not hook_of(one) and one["kind"] != "CronJob"])
-
-    def cli(self, name, *words):
-        return self.containers[name].execute("sh", "-c", 'exec redis-cli $CLI_TLS_OPTIONS "$@"', "sh", *words).stdout.strip()
-
-    def outcome(self, workload):
-        """The exit status and the log of a Pod or Job."""
-        container = self.start_once(workload)
-        return container.process.wait(2 * WAIT_SECONDS_MIN), container.log
-
-    def helm_test(self):
-        return self.outcome(only(self.objects, "Pod"))
-
-    def check_size(self, values):
-        """The outcome of the hook that precedes an upgrade to other values."""
-        [hook] = [one for one in render(self.values | values) if hook_of(one) == "pre-upgrade,pre-rollback"]
-        return self.outcome(hook)
-
-    def back_up(self):
-        """Runs the CronJob once. Returns the backup, which is a file or a directory."""
-        self.run_jobs(self.objects, "CronJob")
-        [backup] = (self.dir / f"backups-{NAME}-backup").glob("slotwise-*")
-        return backup
-
-    def check_that_it_is_closed(self, pod, port=6379):
-        container = self.containers[pod]
-        assert container.shell(f"env -u REDISCLI_AUTH redis-cli $CLI_TLS_OPTIONS -p {port} ping").startswith("NOAUTH")
-        assert container.shell(f"redis-cli -p {port} ping") == "", "a client without TLS"
-        assert container.shell(f"redis-cli --tls --cacert /tls/ca.crt -p {port} ping") == "", "a client without a certificate"
 
 
 def scrape(release, pod):
@@ -221,3 +169,18 @@ def test_a_password_and_tls_are_turned_on_by_restarting_all_pods_together(image,
         wait_until(lambda: release.helm_test()[0] == 0, 120, "all copies to be in sync again")
         release.check_that_it_is_closed(f"{NAME}-0")
         assert any(release.cli(pod, "get", "key") == "value" for pod in release.pods)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_hook_refuses_a_mistake_in_the_directives_but_needs_no_file(image, scratch, mode):
+    values = EVERYTHING | {"mode": mode}
+    with Release(image, scratch, values) as release:
+        def check(*directives):
+            objects = render(values | {"directives": ["include /etc/users/users.conf", "aclfile /data/users.acl", *directives]})
+            [hook] = [one for one in objects if hook_of(one) == "pre-upgrade"]
+            return release.outcome(hook)
+
+        assert check("maxmemory-policy allkeys-lru", "tier-dir /mnt/tier", "tier-max-size 1gb") == (0, "")
+        for mistake in ("maxmemory-polcy allkeys-lru", "maxmemory-policy allkeys-lur"):
+            status, log = check(mistake)
+            assert status == 1 and mistake.split()[1] in log

@@ -8,9 +8,11 @@ import tomllib
 import pytest
 import yaml
 from example_kit import DEPLOY, kustomize, pod_of, selects, template_of
-from helm_kit import CHART, EVERYTHING, MODES, error_of, hook_of, objects_in, only, output_of, program, render, run, template
+from helm_kit import CHART, EVERYTHING, MODES, blocks_of, error_of, hook_of, objects_in, only, output_of, program, render, run, template
 from manual_kit import FENCE
 from support import ROOT
+
+DIGEST = "sha256:" + "0a" * 32
 
 
 def arguments_of(objects):
@@ -51,7 +53,8 @@ def test_the_values_in_the_manual_give_what_it_says():
     objects = example("docs/install.md")
     assert setting(objects, "shards") == "4"
     assert f"of {setting(objects, 'maxmemory').removesuffix('mb')} MB" in (ROOT / "docs/install.md").read_text()
-    assert "--include /etc/users/users.conf" in arguments_of(example("docs/reference/helm.md"))
+    [configuration] = blocks_of("Configuration", "yaml")
+    assert "--include /etc/users/users.conf" in arguments_of(render(yaml.safe_load(configuration)))
 
     rows = re.findall(r"^\| `(\S+)` \| `(\S+)` \| (\d+) \| `(\d+mb)` \|$", (ROOT / "docs/reference/helm.md").read_text(), re.M)
     assert rows
@@ -126,6 +129,13 @@ def test_numbers_can_be_set_on_the_command_line():
     ({"shards": 0}, "/shards"),
     ({"maxmemory": "1Gi"}, "/maxmemory"),
     ({"maxmemory": -1}, "/maxmemory"),
+    ({"maxmemory": "2049MB"}, "is above resources.limits.memory"),
+    ({"maxmemory": 3000000000}, "is above resources.limits.memory"),
+    ({"storage": {"size": 10}}, "Give it a unit"),
+    ({"backup": {"size": "500m"}}, "Give it a unit"),
+    ({"image": {"repository": "registry.example:5000/slotwise:v2"}}, "Move that part to image.tag"),
+    ({"image": {"tag": 20270108}}, "--set-string"),
+    ({"image": {"tag": "sha256:short"}}, "/image/tag"),
     ({"resources": {"limit": {"memory": "1Gi"}}}, "'limit' not allowed"),
     ({"resources": {"limits": {"memroy": "1Gi"}}}, "memroy"),
     ({"resources": {"limits": {"memory": "1GB"}}}, "/resources/limits/memory"),
@@ -142,6 +152,17 @@ def test_numbers_can_be_set_on_the_command_line():
 ], ids=str)
 def test_an_impossible_value_is_refused(values, message):
     assert message in error_of(template(values))
+
+
+@pytest.mark.parametrize("tag, suffix", [("20270108", ":20270108"), (DIGEST, f"@{DIGEST}"), (f"v2@{DIGEST}", f":v2@{DIGEST}")])
+def test_an_image_is_named_by_its_tag_or_its_digest(tag, suffix):
+    servers = only(render({}, "--set-string", f"image.tag={tag}"), "StatefulSet")
+    assert pod_of(servers)["containers"][0]["image"] == f"slotwise{suffix}"
+
+
+def test_a_backup_that_cannot_finish_fails_at_its_deadline():
+    backups = only(render({"backup": {"enabled": True, "deadlineSeconds": 1000000}}), "CronJob")
+    assert backups["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] == 1000000
 
 
 def test_values_that_look_like_numbers_or_booleans_stay_text():
