@@ -10,6 +10,8 @@ resources:
   limits: { memory: 2Gi }
 shards: 2
 maxmemory: 0
+backup:
+  deadlineSeconds: 0
 group:
   name: jobs
 cluster:

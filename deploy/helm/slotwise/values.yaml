@@ -109,7 +109,7 @@ backup:
   schedule: "0 * * * *"
   # How many of the newest backups to keep.
   keep: 48
-  # After how many seconds an unfinished backup fails. No other backup starts until then.
+  # After how many seconds an unfinished backup fails, or 0 for never. No other backup starts until then.
   deadlineSeconds: 21600
   # A PersistentVolumeClaim to write to. By default the chart creates one, with the following size and storage class.
   existingClaim: ""

@@ -24,7 +24,6 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
-      activeDeadlineSeconds: 21600 # otherwise a pod that cannot start would block all later backups
       template:
         metadata:
           labels:

@@ -28,7 +28,10 @@ NOT_RUN = {
     ("install", "Scale the cluster"): "needs Kubernetes; test_deploy.py runs the script",
     ("install", "Debian package and tarball"): "changes the machine; test_package.py installs the package in a chroot",
     ("install", "From source"): "needs a release build",
-    ("performance", None): "takes minutes; test_benchmarks.py runs a part",
+    **{("reference/helm", heading): "needs Kubernetes; test_helm_procedures.py runs it on the chart's containers"
+       for heading in ("Prepare the restore", "Restore a single server", "Restore a group", "Restore a cluster", "Finish the restore",
+                       "Replace a lost volume", "Shell functions for a cluster")},
+    ("performance", "Measure your own machine"): "takes minutes; test_benchmarks.py runs a part",
 }
 # The sections that test_manual.py runs. None is the text below the title.
 IN_TEST_MANUAL = {

@@ -31,7 +31,9 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
+      {{- if $backup.deadlineSeconds }}
       activeDeadlineSeconds: {{ int $backup.deadlineSeconds }} # otherwise a pod that cannot start would block all later backups
+      {{- end }}
       template:
         metadata:
           labels:
