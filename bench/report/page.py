@@ -409,7 +409,8 @@ def how_to_read(conditions: Conditions) -> list[Part]:
                heading of the table's first column says whether higher or lower is better.""",
             f"""**The range** is the ratio's {100 * paired.CONFIDENCE:.0f} % confidence interval. A wide range means that the rounds disagreed.""",
             f"""**The verdict** is "better" or "worse" for Slotwise only if the whole range is more than {100 * paired.MARGIN:.0f} % away from 1,
-                and every "worse" is in bold. Otherwise the verdict is "no clear difference". That does not prove that the servers are equal: the
+                and every "worse" is in bold. The margin allows for the differences between two starts of the same server, which the range does
+                not include. In all other cases, the verdict is "no clear difference". That does not prove that the servers are equal: the
                 difference may be small, or the measurement too noisy to show it."""),
         paragraph("""
             Tables of times and sizes may also have a column "Slotwise", which holds Slotwise's own median, so that you can see whether a
@@ -451,7 +452,7 @@ def measure_your_own() -> list[Part]:
         "bench/run.py report                                   # writes target/report/performance.md and its charts\n"
         "bench/run.py report --dragonfly /path/to/dragonfly    # the same, with Dragonfly as a further peer\n"
         "```",
-        "The report takes about 25 minutes on two CPUs. It takes longer on a large machine, where it measures more shard counts.",
+        "The report takes about 20 minutes on two CPUs. It takes longer on a large machine, where it measures more shard counts.",
     ]
 
 

@@ -35,6 +35,11 @@ class Figure(NamedTuple):
         """The factor by which Slotwise is behind even at the favorable end of the confidence interval."""
         return paired.quotient(1, self.ratio.high) if self.is_rate else self.ratio.low
 
+    def in_digits(self) -> str:
+        """The ratio, with its interval if the figure has more than one round."""
+        median, low, high = map(ratio_digits, self.ratio)
+        return f"{median} ({low}–{high})" if len(self.rounds[SLOTWISE]) > 1 else median
+
     def in_words(self) -> str:
         median, verdict = self.ratio.median, self.ratio.verdict(self.is_rate)
         if verdict == "no clear difference":
@@ -76,10 +81,11 @@ def with_figures(readme: str, results: Results) -> str:
         raise ReadmeError(f"README.md lacks the line {BEGIN.strip()} or the line {END.strip()}")
     conditions = results.conditions
     slotwise, redis, valkey = (page.product(conditions, server) for server in (SLOTWISE, REDIS, VALKEY))
-    head = ["Measurement", f"{slotwise}, against the better of {redis} and {valkey}"]
-    rows = [[figure.title, figure.in_words()] for figure in figures(results)]
+    head = ["Measurement", "Ratio", "Result"]
+    rows = [[figure.title, figure.in_digits(), figure.in_words()] for figure in figures(results)]
     more = "all results, a comparison with Dragonfly" if DRAGONFLY in conditions.versions else "all results"
-    block = (f"\n{table(head, rows)}\n\n"
+    block = (f"\nEach ratio compares {slotwise} with the better of {redis} and {valkey}. Its confidence interval is in parentheses.\n\n"
+             f"{table(head, rows)}\n\n"
              f"The servers shared {conditions.cpus} CPUs with their clients, and the first three rows use 50 clients and small values.\n"
              f"[Performance](docs/performance.md) has {more} and the command that measures your own machine.\n\n")
     return readme[:readme.index(BEGIN)] + BEGIN + block + readme[readme.index(END):]

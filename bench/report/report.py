@@ -1,6 +1,6 @@
 """Measures Slotwise beside Redis, Valkey and optionally Dragonfly in one run, and writes a Markdown report with charts.
 
-Run it on an idle machine. Two CPUs need about 25 minutes; more --rounds narrow the confidence intervals. On a large machine it
+Run it on an idle machine. Two CPUs need about 20 minutes; more --rounds narrow the confidence intervals. On a large machine it
 also measures real scaling, and takes longer. The report states each method, and names the CPU and the
 versions but no host or path, so it can be shared. $SLOTWISE, $REDIS8 and $VALKEY9 select other binaries than the release build and
 the peers that tools/install-test-deps.sh installs.

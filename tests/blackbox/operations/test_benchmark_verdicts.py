@@ -193,7 +193,7 @@ def test_the_charts_have_a_point_for_each_ratio(bench):
 
 
 def readme_rows(bench, results):
-    return re.findall(r"^\| (.*) \| (.*) \|$", bench.readme.with_figures(bench.readme.BEGIN + bench.readme.END, results), re.M)[1:]
+    return re.findall(r"^\| (.*) \| .* \| (.*) \|$", bench.readme.with_figures(bench.readme.BEGIN + bench.readme.END, results), re.M)[1:]
 
 
 def test_the_readme_gets_six_figures_in_plain_words_and_keeps_its_other_text(bench):
@@ -207,6 +207,7 @@ def test_the_readme_gets_six_figures_in_plain_words_and_keeps_its_other_text(ben
     assert "without pipelining" in rows[0][0] and "Celery" in rows[-1][0]
     begin, end, old = bench.readme.BEGIN, bench.readme.END, (support.ROOT / "README.md").read_text()
     new = bench.readme.with_figures(old, results)
+    assert "| 2.02 (2.02–2.02) | better: 2.02 times as high |" in new
     assert new.startswith(old.split(begin)[0] + begin) and new.endswith(end + old.split(end)[1])
 
 
