@@ -94,11 +94,11 @@ def throughput(samples: Samples, conditions: Conditions) -> list[Part]:
             server spends on a request, which tells you how much hardware a given load needs."""),
         *rate_and_cpu(samples, titles),
         paragraph("""
-            The load generator shares the CPUs with the server, and can limit the rate of every server alike, above all without pipelines. In
-            those rows, the CPU time says more about the server than the rate does. Redis and Valkey each ran twice, with one I/O thread and with one
+            The load generator shares the CPUs with the server, and can limit the rate of every server alike, above all without pipelines. Where
+            it does, the CPU time says more about the server than the rate does. Redis and Valkey each ran twice, with one I/O thread and with one
             I/O thread per CPU, and each cell uses the setting that was better for the peer. With one client, they ran only with one I/O thread."""),
         paragraph("""
-            For a sense of scale, these are Slotwise's absolute rates on this machine. The three loads took turns in rounds of their own, so you
+            For a sense of scale, these are Slotwise's absolute rates on this machine. The three loads took turns within each round, so you
             can compare them with each other."""),
         table(["Load", with_direction(RATE, is_rate=True)], absolute),
     ]
@@ -115,8 +115,8 @@ def large_values(samples: Samples, conditions: Conditions) -> list[Part]:
         paragraph(f"""
             Cached pages, sessions and JSON documents often take several kilobytes. With such values, a server spends most of its time copying
             bytes, so the results for small values do not carry over. Here {workloads.CLIENTS} clients read or write values of 4 KB and 32 KB,
-            in a data set of up to {workloads.DATA_BYTES_MAX >> 20} MB. As before, Redis and Valkey count with their better number of I/O threads,
-            except in the rows with the append-only file (AOF), where they have their default of one."""),
+            in a data set of up to {workloads.DATA_BYTES_MAX >> 20} MB. As before, each cell uses the number of I/O threads that was
+            better for the peer. In the rows with the append-only file (AOF), Redis and Valkey have their default of one I/O thread."""),
         *rate_and_cpu(samples, titles),
         paragraph(f"""
             In the last two rows, each reply waits until its value is on disk. Those rows depend heavily on
@@ -203,7 +203,8 @@ def latency(samples: Samples, conditions: Conditions) -> list[Part]:
         Comparison("Time with WAIT", wait, f"{{}} at {load}, each followed by WAIT"),
         paragraph("""
             Latency counts from the moment at which a request was due, so a pause of the server also counts against the requests behind it. The
-            99th percentile rests on the few slowest requests of each sample, so expect a wide interval."""),
+            99th percentile rests on the few slowest requests of each sample, so expect a wide interval. A request takes much more CPU time here
+            than under full load, because the server has to wake up and write the AOF for nearly every request."""),
         *without_dragonfly(conditions, "it has no AOF"),
     ]
 
@@ -222,7 +223,9 @@ def long_commands(samples: Samples, conditions: Conditions) -> list[Part]:
         Comparison("Longest wait of other clients, in ms", rows(samples, "wait_ms", titles), "Longest wait of other clients during a large {}",
                    shows_median=True),
         Comparison("Duration of the command, in ms", rows(samples, "command_ms", titles), "Duration of a large {}", shows_median=True),
-        paragraph(f"A sample ends when the reply has arrived, so it leaves out work that a server does afterwards, such as freeing memory.{gap}"),
+        paragraph(f"""
+            SPOP is not one of the long commands, so requests for its shard wait until it has ended. A sample ends when the reply has arrived, so
+            it leaves out work that a server does afterwards, such as freeing memory.{gap}"""),
     ]
 
 
@@ -235,18 +238,19 @@ def memory(samples: Samples, conditions: Conditions) -> list[Part]:
         paragraph(f"""
             Memory usually decides what an in-memory server costs. For each row, a new server stores {conditions.elements:,} items, and the growth
             of its resident memory is divided by that number. The figure therefore includes the key, the value and all overhead. The names of
-            keys and members have 13 to 17 bytes."""),
+            keys, members and list elements have 13 to 17 bytes."""),
         Comparison("Bytes per item", rows(samples, "bytes", titles), "Memory per item: {}", shows_median=True),
         paragraph("""
-            Memory use does not depend on the speed of the machine, so each row was measured once, and has no interval. Allocators round sizes
-            up, so the ratios change with the length of your keys and values."""),
+            Memory use does not depend on the speed of the machine, so each row was measured once, and its verdict rests on the ratio alone.
+            Allocators round sizes up, so the ratios change with the length of your keys and values. The rounding can also hide a small addition,
+            such as a TTL."""),
     ]
 
 
 def snapshots(samples: Samples, conditions: Conditions) -> list[Part]:
     titles = {
         "bgsave_s": "Duration of BGSAVE, in seconds", "longest_write_ms": "Slowest write during BGSAVE, in ms",
-        "extra_memory_percent": "Extra memory during BGSAVE, in percent", "full_sync_s": "Full sync of a new replica, in seconds",
+        "extra_memory_percent": "Growth of the memory during BGSAVE, in percent", "full_sync_s": "Full sync of a new replica, in seconds",
         "snapshot_startup_s": "Startup from a snapshot, in seconds", "aof_startup_s": "Startup from the AOF, in seconds",
     }
     return [
@@ -293,14 +297,17 @@ def waiting(samples: Samples, conditions: Conditions) -> list[Part]:
     costs = [[f"SET from {clients}", *(ratio_cell(*with_and_without(load, mode), is_rate=True) for mode in waits)] for load, clients in loads.items()]
     return [
         paragraph("""
-            In [lossless mode](failover.md), a primary replies to a write only after its replica has it, and that wait costs throughput. The
-            nearest thing in Redis and Valkey is to send WAIT after each request or pipeline, so they do that in the rows for lossless mode. Each
+            In [lossless mode](failover.md), a primary replies to a write only after its replica has it, and that wait can cost throughput. The
+            nearest thing in Redis and Valkey is to send WAIT after each request or pipeline. The peers therefore use WAIT both in the rows "with WAIT"
+            and in the rows "in lossless mode", and only Slotwise's setting differs between those rows. Each
             server runs as a cluster of one primary and one replica, without the AOF. The CPU time includes the replica's."""),
         *rate_and_cpu(samples, titles, " in a cluster with a replica"),
         "The next table shows what the wait costs, by comparing Slotwise with itself in the same rounds.",
         table([with_direction(f"{RATE}, relative to Slotwise without waiting", is_rate=True), "With WAIT", "In lossless mode"], costs),
         *note_if_faster([with_and_without(load, mode) for load in loads for mode in waits], "the wait"),
-        "The primary and its replica ran on the same machine. A real network adds its round trip to every wait.",
+        paragraph("""
+            Lossless mode needs no WAIT command, so the client and the server have less to do. The primary and its replica ran on the same machine.
+            A real network adds its round trip to every wait."""),
         *without_dragonfly(conditions, "its clusters are set up with different commands"),
     ]
 
@@ -346,8 +353,10 @@ def scaling(samples: Samples, conditions: Conditions) -> list[Part]:
         *charts,
         paragraph(f"""
             A request for a key of another shard has to travel between cores, and for a cheap command such as GET, that trip is a large part of
-            the cost. The load generator and the replica use spare CPUs if the machine has any, and otherwise take CPU time from the server. The
-            server counts as saturated if it kept its CPUs {100 * BUSY_SHARE:.0f} % busy. Where it did not, the row does not show its limit."""),
+            the cost. The load generator and the replica use spare CPUs if the machine has any, and otherwise take CPU time from the server.
+            If they already keep the other CPUs busy, a further shard only competes with them, and can lower the rate. The
+            server with {largest} shards counts as saturated if it kept its CPUs {100 * BUSY_SHARE:.0f} % busy. Where it did not, the row
+            does not show its limit."""),
     ]
 
 
@@ -369,8 +378,10 @@ def cost_of_shards(samples: Samples, conditions: Conditions) -> list[Part]:
             context switches and hides contention between cores."""),
         paragraph(f"""
             To saturate the server, the benchmark suspends it while {shard_cost.CLIENTS} clients send their requests, and then lets it answer
-            them all. Below saturation a request costs more, because fewer connections share each message between cores. Values have
-            {len(shard_cost.VALUE)} bytes, a sample lasts {conditions.seconds / 2:g} s, and `move-clients no` keeps each connection on its core."""),
+            them all. Below saturation a request costs more, because a core can then bundle fewer requests into each message to another core.
+            Values have
+            {len(shard_cost.VALUE)} bytes, a sample lasts {conditions.seconds / 2:g} s, and `move-clients no` stops the server from
+            moving connections between cores."""),
     ]
 
 
@@ -406,7 +417,7 @@ def how_to_read(conditions: Conditions) -> list[Part]:
         'A cell such as "1.25 (1.20–1.30), better" has three parts:',
         bullets(
             """**The ratio** is Slotwise's figure divided by the peer's, as the median of all rounds. Here Slotwise's figure is 25 % higher. The
-               heading of the table's first column says whether higher or lower is better.""",
+               headings of each table say whether higher or lower is better.""",
             f"""**The range** is the ratio's {100 * paired.CONFIDENCE:.0f} % confidence interval. A wide range means that the rounds disagreed.""",
             f"""**The verdict** is "better" or "worse" for Slotwise only if the whole range is more than {100 * paired.MARGIN:.0f} % away from 1,
                 and every "worse" is in bold. The margin allows for the differences between two starts of the same server, which the range does
@@ -436,8 +447,9 @@ def setup(results: Results) -> list[Part]:
         paragraph(f"""
             Automatic snapshots and AOF rewrites were off, and full syncs started without a delay. Unless a section says otherwise, all other
             settings were the defaults, so Slotwise had {conditions.shards} shards and used {conditions.io_backend}. A sample of a rate lasted
-            {conditions.seconds:g} s. Before the first sample, Slotwise ran under the load for {warm_up_seconds(conditions.seconds):g} s, which it
-            needs to settle which cores serve the clients."""),
+            {conditions.seconds:g} s. Before the first sample, Slotwise ran under the load for {warm_up_seconds(conditions.seconds):g} s, because it
+            moves new connections between its cores until it has found a good placement. The samples are short so that the machine drifts little
+            within a round."""),
         paragraph(dragonfly),
     ]
 

@@ -56,7 +56,7 @@ def fixed_figures(results: Results) -> list[Figure]:
     return [
         Figure("GETs per second, without pipelining", sections["throughput"]["get"]["rate"], is_rate=True),
         Figure("GETs per second, in pipelines of 16", sections["throughput"]["get-pipelined"]["rate"], is_rate=True),
-        Figure("SETs per second with the append-only file, in pipelines of 16", sections["writes"]["set-pipelined"]["rate"], is_rate=True),
+        Figure("SETs per second with `appendfsync everysec`, in pipelines of 16", sections["writes"]["set-pipelined"]["rate"], is_rate=True),
         Figure("Longest wait of other clients during HGETALL of a large hash", sections["stalls"]["hgetall"]["wait_ms"], is_rate=False),
         Figure("Memory for short strings with a TTL", sections["memory"]["strings-ttl"]["bytes"], is_rate=False),
     ]
@@ -84,7 +84,8 @@ def with_figures(readme: str, results: Results) -> str:
     head = ["Measurement", "Ratio", "Result"]
     rows = [[figure.title, figure.in_digits(), figure.in_words()] for figure in figures(results)]
     more = "all results, a comparison with Dragonfly" if DRAGONFLY in conditions.versions else "all results"
-    block = (f"\nEach ratio compares {slotwise} with the better of {redis} and {valkey}. Its confidence interval is in parentheses.\n\n"
+    block = (f"\nEach ratio compares {slotwise} with the better of {redis} and {valkey}. Its confidence interval is in parentheses.\n"
+             f"A difference counts as clear only if the whole interval is more than {100 * paired.MARGIN:.0f} % away from 1.\n\n"
              f"{table(head, rows)}\n\n"
              f"The servers shared {conditions.cpus} CPUs with their clients, and the first three rows use 50 clients and small values.\n"
              f"[Performance](docs/performance.md) has {more} and the command that measures your own machine.\n\n")
