@@ -241,9 +241,12 @@ def test_the_bus_messages_of_valkey_9_2_do_no_harm(clusters):
         struct.pack_into(">HHBB", header, flags_offset - 2, bus_port(theirs), primary | reads_refusals, 0, 4)
         return bytes(header) + body
 
-    with socket.create_connection(("127.0.0.1", bus_port(ours)), timeout=30) as link:
-        link.sendall(packet(vote_refusal, struct.pack(">QB7x", 1, 3)))
-        link.sendall(packet(ping, struct.pack(">IHxxI4x", 16, 9, 100), extensions=1))
+    refusal = packet(vote_refusal, struct.pack(">QB7x", 1, 3))
+    ping_with_priority = packet(ping, struct.pack(">IHxxI4x", 16, 9, 100), extensions=1)
+    # A node keeps one inbound link from each peer. If the Valkey node ran, it could reconnect and displace the test's link.
+    with theirs.suspended(), socket.create_connection(("127.0.0.1", bus_port(ours)), timeout=30) as link:
+        link.sendall(refusal)
+        link.sendall(ping_with_priority)
         answer = link.makefile("rb").read(header_bytes)
     assert struct.unpack_from(">H", answer, 12) == (pong,), "the link stays open"
     assert not struct.unpack_from(">H", answer, flags_offset)[0] & reads_refusals, "a node must not ask for messages that it ignores"

@@ -106,9 +106,14 @@ def test_the_downgrade_keeps_the_data(machine, appendonly):
 
 def start_pair(machine):
     """Starts a primary and a replica as the guide does. Returns the command that promotes the replica."""
-    primary, *replica, promote = example("replication", "Set up a replica")
-    machine.run([primary, "redis-cli CONFIG SET repl-diskless-sync-delay 0", *replica])
-    wait_until(lambda: machine.call("ROLE", port=6380)[3] == b"connected" and b"state=online" in machine.call("INFO"), 20, "the replica")
+    def is_replica_online():
+        return machine.call("ROLE", port=6380)[3] == b"connected" and b"state=online" in machine.call("INFO")
+
+    primary, *replica_commands, promote = example("replication", "Set up a replica")
+    machine.run([primary, "redis-cli CONFIG SET repl-diskless-sync-delay 0"])
+    for command in replica_commands:
+        machine.run_line(command)
+        wait_until(is_replica_online, 20, "the replica")  # until then, the replica may answer the next command with LOADING
     return promote
 
 
