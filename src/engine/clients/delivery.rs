@@ -286,7 +286,7 @@ impl Clients {
 
     /// Writes the pushes that have arrived for a connection during its script.
     ///
-    /// Whoever runs a script while its connection is out of its place must call this before the connection does anything else.
+    /// Code that runs a script while its connection is out of its place must call this before the connection does anything else.
     /// Otherwise newer pushes could overtake the postponed ones: those that the script itself has caused, and those that are written
     /// ahead of the replies of the connection's next batch.
     #[inline]

@@ -846,7 +846,8 @@ impl Workload {
         if one_in(random, 2) {
             return Op::eval(slow_loop, "0");
         }
-        let (key, token) = (pick(random, &STRINGS), self.token());
+        let key = pick(random, &STRINGS);
+        let token = self.token();
         let script = format!(
             "{slow_loop} return redis.call('append',ARGV[1],ARGV[2]) --{}",
             random.below(100)
