@@ -27,6 +27,8 @@ use slotwise_search::{Profile, Query, Scorer, TagScoring, error_texts};
 const SIDES: [&str; 2] = ["SEARCH", "VSIM"];
 const DIALECT: u8 = 2;
 const ROWS_DEFAULT: usize = 10;
+/// A query without matches.
+const NO_DOCUMENT: &[u8] = b"-*";
 
 pub(super) const HYBRID: Command = command(
     "FT.HYBRID",
@@ -214,10 +216,15 @@ impl Ranking {
         options: &MatchOptions,
         plan: &Plan,
     ) -> Result<Ranking, ErrorReply> {
-        if let Some(filter) = hybrid.vector.filter {
-            Query::parse(&definition.schema, filter, &options.query)?;
+        let mut filter = hybrid.vector.filter;
+        if let Some(text) = filter
+            && Query::parse(&definition.schema, text, &options.query)?.matches_nothing()
+        {
+            // A filter of stop words would be left out beside the vector range.
+            filter = Some(NO_DOCUMENT);
         }
-        let matching = Matching::new(definition, &hybrid.vector.query(hybrid.window), options)?;
+        let text = hybrid.vector.query(filter, hybrid.window);
+        let matching = Matching::new(definition, &text, options)?;
         let position = matching
             .query
             .distance_names()

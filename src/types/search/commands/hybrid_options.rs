@@ -193,11 +193,11 @@ impl VectorClause<'_> {
     }
 
     /// The clause in the query language. The filter must be a valid query by itself.
-    pub fn query(&self, window: usize) -> Vec<u8> {
+    pub fn query(&self, filter: Option<&[u8]>, window: usize) -> Vec<u8> {
         let (field, parameter) = (escaped(self.field), escaped(self.parameter));
         let attributes =
             format!("]=>{{$YIELD_DISTANCE_AS: {DISTANCE}{}}}", self.tuning).into_bytes();
-        let filter = self.filter.map(|filter| [b"(", filter, b")"].concat());
+        let filter = filter.map(|filter| [b"(", filter, b")"].concat());
         match self.radius {
             Some(radius) => {
                 let range = format!(":[VECTOR_RANGE {radius} $").into_bytes();

@@ -460,6 +460,9 @@ impl Matching {
         self.scatter(
             move || Survey::new(query.clone()),
             |mut matching, parts, _, _| {
+                if !parts.iter().all(|part| part.fit(&matching.query)) {
+                    return Err(error_texts::QUERY_TERMS_DIFFER);
+                }
                 let mut statistics = Statistics::default();
                 parts.into_iter().for_each(|part| statistics.merge(part));
                 matching

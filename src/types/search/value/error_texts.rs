@@ -19,6 +19,8 @@ slotwise_foundation::error_texts! {
     INDEX_DENIED = "NOPERM User does not have the required permissions to query the index";
     /// A query has yielded, and its index is gone.
     INDEX_DROPPED = "SEARCH_INDEX_DROPPED_BG The index was dropped or rebuilt while the query was running";
+    /// The nodes of a cluster have parsed a query into different terms.
+    QUERY_TERMS_DIFFER = "TRYAGAIN The cluster nodes read this query differently. If they run different versions, finish the upgrade";
     /// A command that cannot wait needs an index that is being rebuilt.
     INDEX_LOADING = "LOADING The index is being rebuilt, and this command cannot wait for it";
     /// A rebuild has paused.

@@ -1,6 +1,8 @@
 //! A sharded corpus in memory, for the tests of the index and of queries.
 
 #[cfg(test)]
+mod conditions;
+#[cfg(test)]
 mod language;
 #[cfg(test)]
 mod model;

@@ -1,11 +1,13 @@
 //! Finds the documents of a window that match a plan.
 
+use super::READ_COST;
 use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
 use crate::DocId;
 use crate::index::column::CHUNK;
 use crate::index::numeric::{NumericIndex, decode};
 use crate::index::text::FieldMask;
+use crate::text::LiteralPhrase;
 use slotwise_foundation::base::geo::Point;
 use slotwise_foundation::base::simd::{equal_mask, vectorized};
 
@@ -58,6 +60,11 @@ impl Plan<'_> {
         self.operator
             .apply(context, window, candidates, &mut self.matches);
         self.matches.combine(candidates, |a, b| a & b);
+        if let Some(literal) = self.literal {
+            window.retain(&mut self.matches, &mut |id| {
+                has_phrase(context, id, literal)
+            });
+        }
     }
 
     /// Removes the previous window's matches from this clause and from all clauses below it.
@@ -138,6 +145,17 @@ impl Operator<'_> {
             }
         }
     }
+}
+
+/// Whether a document's text has the phrase, and the cost of reading it.
+fn has_phrase(context: &Context<'_>, id: DocId, phrase: &LiteralPhrase) -> (bool, usize) {
+    let index = context.index;
+    let (mut is_found, mut cost) = (false, 0);
+    let key = index.documents.keys.name(id);
+    context.source.with_document(key, &mut |document| {
+        (is_found, cost) = phrase.is_in(document, index.schema());
+    });
+    (is_found, READ_COST + cost)
 }
 
 fn ids_from(ids: &[DocId], start: DocId) -> &[DocId] {

@@ -12,7 +12,7 @@ use crate::index::postings::{Postings, Reader};
 use crate::index::text::FieldMask;
 use crate::query::{Kind, Node};
 use crate::shape::{Relation, Shape};
-use crate::text::{Derived, Pattern};
+use crate::text::{Derived, LiteralPhrase, Pattern};
 use crate::{DocId, Index, Query, Source};
 use slotwise_foundation::base::geo::{self, Probe};
 
@@ -44,6 +44,8 @@ pub struct Plan<'a> {
     /// In query order, so that every shard adds scores in the same order.
     pub children: Vec<Plan<'a>>,
     pub weight: f64,
+    /// If present, the text of each match must also contain this.
+    pub literal: Option<&'a LiteralPhrase>,
     /// The candidates of the current window that match.
     pub matches: Box<Bitmap>,
     /// Whether the current window had candidates for this clause. If not, neither it nor any clause below it has matches.
@@ -171,8 +173,10 @@ impl<'a> Planner<'a> {
         let operator = self
             .operator(&node.kind, word_weight, &mut children)
             .unwrap_or(Operator::Ids(Vec::new()));
+        self.slow_clauses += usize::from(node.literal.is_some());
         Plan {
             weight,
+            literal: node.literal.as_deref(),
             global_estimate,
             ..self.plan(operator, children)
         }
@@ -228,6 +232,7 @@ impl<'a> Planner<'a> {
             operator,
             children,
             weight: 1.0,
+            literal: None,
             matches: Box::new(Bitmap::EMPTY),
             evaluated: false,
             estimate,

@@ -67,6 +67,11 @@ impl Statistics {
         }
     }
 
+    /// Whether they can belong to this query. A node of another version may have parsed its text into other terms.
+    pub fn fit(&self, query: &Query) -> bool {
+        self.lookups.len() == query.lookups.len()
+    }
+
     /// Whether a pattern matches more terms than are searched.
     pub fn is_truncated(&self) -> bool {
         self.lookups

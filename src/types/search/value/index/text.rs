@@ -70,7 +70,11 @@ pub struct TextIndex {
 }
 
 /// Visits each string in the indexed TEXT fields, with the field's number.
-fn each_value(schema: &Schema, document: &dyn Document, visit: &mut dyn FnMut(u32, &Field, &[u8])) {
+pub fn each_value(
+    schema: &Schema,
+    document: &dyn Document,
+    visit: &mut dyn FnMut(u32, &Field, &[u8]),
+) {
     let fields = schema
         .fields
         .iter()

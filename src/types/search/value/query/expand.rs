@@ -13,6 +13,8 @@ struct Expansion {
     phonetic_fields: FieldMask,
     /// The nearest `$phonetic` attribute.
     phonetic: Option<bool>,
+    /// Whether an enclosing intersection has an indexed word, which limits the documents that have to be read for stop words.
+    is_beside_word: bool,
 }
 
 fn positional_words(node: &Node, mut groups: usize) -> usize {
@@ -37,6 +39,7 @@ impl Parser<'_> {
                 matches!(field.kind, FieldKind::Text { phonetic: true, .. })
             }),
             phonetic: None,
+            is_beside_word: false,
         };
         self.expand_node(root, expansion)?;
         check_limit(
@@ -58,6 +61,11 @@ impl Parser<'_> {
 
     fn expand_node(&mut self, node: &mut Node, mut expansion: Expansion) -> Result<(), Error> {
         expansion.phonetic = node.phonetic.or(expansion.phonetic);
+        if expansion.is_beside_word {
+            node.look_for_stop_words();
+        } else if let Kind::And(_) = node.kind {
+            expansion.is_beside_word = node.requires_word();
+        }
         match &mut node.kind {
             Kind::And(proximity) => {
                 proximity.slop = proximity.slop.or(self.options.slop);

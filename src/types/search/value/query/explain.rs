@@ -87,6 +87,11 @@ impl<'a> Printer<'a> {
         let children =
             |printer: &mut Self| node.children.iter().for_each(|child| printer.node(child));
         let scope = self.scope(node.scope);
+        if let Some(literal) = &node.literal
+            && !matches!(node.kind, Kind::Nothing)
+        {
+            return self.line(&format!("{scope}LITERAL{{{}}}", literal.describe()));
+        }
         match &node.kind {
             Kind::And(Proximity::PHRASE) => self.block(&format!("{scope}EXACT"), &children),
             Kind::And(_) => self.block(&format!("{scope}INTERSECT"), &children),

@@ -4,6 +4,7 @@
 //! - `input.rs`: tokens
 //! - `parser.rs`: operators
 //! - `words.rs`, `predicates.rs`, `attributes.rs`: the kinds of clauses
+//! - `stop_words.rs`: when a stop word is left out, and what it matches otherwise
 //! - `expand.rs`: stems, sounds and synonyms
 //! - `explain.rs`: FT.EXPLAIN
 
@@ -14,6 +15,7 @@ mod input;
 mod options;
 mod parser;
 mod predicates;
+mod stop_words;
 mod words;
 
 use std::ops::Range;
@@ -21,7 +23,7 @@ use std::sync::Arc;
 
 use super::index::text::FieldMask;
 use super::shape::{Relation, Shape};
-use super::text::{Matcher, MinLengths, Pattern, StopWords};
+use super::text::{LiteralPhrase, Matcher, MinLengths, Pattern, StopWords};
 use super::{Error, Index, Language, Schema};
 pub use options::{Filter, QueryOptions, Scorer, TagScoring};
 use slotwise_foundation::base::geo;
@@ -84,12 +86,16 @@ pub(super) struct Node {
     pub kind: Kind,
     pub children: Vec<Node>,
     pub weight: f64,
+    /// If the clause has stop words, the text of its matches must also contain this.
+    pub literal: Option<Box<LiteralPhrase>>,
     /// The attribute `$phonetic`.
     phonetic: Option<bool>,
     /// The fields of the enclosing `@field:`.
     scope: FieldMask,
     /// For FT.EXPLAIN: whether it is a single word in quotation marks.
     is_quoted: bool,
+    /// Whether it has only [fillers](stop_words), and may be left out beside other clauses.
+    is_filler: bool,
 }
 
 #[derive(Debug)]
@@ -179,8 +185,10 @@ impl Node {
     fn new(kind: Kind, children: Vec<Node>) -> Node {
         Node {
             kind,
+            is_filler: !children.is_empty() && children.iter().all(|child| child.is_filler),
             children,
             weight: 1.0,
+            literal: None,
             phonetic: None,
             scope: FieldMask::MAX,
             is_quoted: false,
@@ -191,12 +199,12 @@ impl Node {
         Node::new(kind, Vec::new())
     }
 
-    /// Applies an operator to two or more nodes. A single node stands for itself.
-    fn group(kind: Kind, mut children: Vec<Node>) -> Option<Node> {
+    /// Applies an operator to two or more nodes. A single node stands for itself, and no node matches nothing.
+    fn group(kind: Kind, mut children: Vec<Node>) -> Node {
         if children.len() < 2 {
-            children.pop()
+            children.pop().unwrap_or(Node::leaf(Kind::Nothing))
         } else {
-            Some(Node::new(kind, children))
+            Node::new(kind, children)
         }
     }
 
@@ -225,8 +233,10 @@ impl Node {
             && self.scope == FieldMask::MAX
     }
 
+    /// Makes it a condition on these fields, which no enclosing clause may leave out.
     fn restrict(&mut self, fields: FieldMask) {
         self.scope &= fields;
+        self.is_filler = false;
         self.children
             .iter_mut()
             .for_each(|child| child.restrict(fields));
@@ -333,6 +343,11 @@ impl Query {
         let has_trie =
             lookup.fields & text_fields(&self.schema, |_, it| it.options.suffix_trie) != 0;
         matcher.for_words(!has_trie || matches!(lookup.pattern, Pattern::Fuzzy(_)))
+    }
+
+    /// Whether it is plain from its text that no document can match.
+    pub fn matches_nothing(&self) -> bool {
+        matches!(self.root.kind, Kind::Nothing)
     }
 
     /// Whether it has a KNN clause or a vector range.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! In dialect 1, consecutive words are one clause, and a negation extends to the next `-`, `~` or quotation mark.
-//! A clause of only stop words parses as `None`, and is left out.
+//! Every clause becomes a node. Only `stop_words.rs` may leave one out.
 
 use super::input::Input;
 use super::{
@@ -21,7 +21,7 @@ use crate::index::text::FieldMask;
 use crate::text::StopWords;
 use crate::{Error, Language, Schema};
 
-pub type Parsed = Result<Option<Node>, Error>;
+pub type Parsed = Result<Node, Error>;
 
 pub struct Parser<'a> {
     pub schema: &'a Schema,
@@ -34,6 +34,10 @@ pub struct Parser<'a> {
     pub scope: Option<FieldMask>,
     /// The TEXT fields of INFIELDS.
     pub allowed_fields: FieldMask,
+    /// Whether an odd number of negations encloses the clause. Any match that such a clause misses would become a result.
+    pub is_negated: bool,
+    /// The number of words, phrases and patterns so far.
+    pub text_clauses: usize,
     parameters: hashbrown::HashMap<&'a [u8], &'a [u8]>,
     parameter_bytes: usize,
     depth: usize,
@@ -59,6 +63,8 @@ impl<'a> Parser<'a> {
             allowed_fields: in_fields.map_or(FieldMask::MAX, |names| {
                 text_fields(schema, |_, field| names.contains(&field.name))
             }),
+            is_negated: false,
+            text_clauses: 0,
             parameters: options
                 .params
                 .iter()
@@ -83,8 +89,8 @@ impl<'a> Parser<'a> {
     }
 
     pub fn query(&mut self) -> Result<Node, Error> {
-        let root = if self.peek().is_empty() {
-            None
+        let mut root = if self.peek().is_empty() {
+            Node::leaf(Kind::Nothing)
         } else {
             self.expression()?
         };
@@ -94,7 +100,9 @@ impl<'a> Parser<'a> {
         if !self.peek().is_empty() {
             return Err(self.input.syntax_error());
         }
-        let mut root = root.unwrap_or(Node::leaf(Kind::Nothing));
+        if root.is_filler {
+            root = Node::leaf(Kind::Nothing);
+        }
         self.expand(&mut root)?;
         let mut parts = vec![root];
         for filter in &self.options.filters {
@@ -107,8 +115,7 @@ impl<'a> Parser<'a> {
                 .clone()
                 .map(|keys| Node::leaf(Kind::Keys(keys))),
         );
-        Ok(Node::group(Kind::And(Proximity::default()), parts)
-            .expect("the root is one of the parts"))
+        Ok(Node::group(Kind::And(Proximity::default()), parts))
     }
 
     fn expression(&mut self) -> Parsed {
@@ -122,20 +129,21 @@ impl<'a> Parser<'a> {
     fn union(&mut self) -> Parsed {
         let mut children = Vec::new();
         loop {
-            children.extend(if self.is_dialect_1() {
+            children.push(if self.is_dialect_1() {
                 self.clause()
             } else {
                 self.intersection(b")|=")
             }?);
             self.peek();
             if !self.input.accept("|") {
-                return Ok(Node::group(Kind::Or, children));
+                return Ok(self.unite(children));
             }
         }
     }
 
     fn intersection(&mut self, ends: &[u8]) -> Parsed {
         let mut children = Vec::new();
+        let mut is_leading = true;
         loop {
             let child = if self.is_dialect_1() {
                 self.union()
@@ -143,15 +151,15 @@ impl<'a> Parser<'a> {
                 self.clause()
             }?;
             // Parentheses alone do not change what SLOP and INORDER measure. Redis's dialect 1 merges only a leading group.
-            let merges = !self.is_dialect_1() || children.is_empty();
-            match child {
-                Some(group) if merges && group.is_plain_intersection() => {
-                    children.extend(group.children)
-                }
-                child => children.extend(child),
+            let merges = !self.is_dialect_1() || is_leading;
+            is_leading &= child.is_filler;
+            if merges && child.is_plain_intersection() {
+                children.extend(child.children);
+            } else {
+                children.push(child);
             }
             if self.peek().first().is_none_or(|next| ends.contains(next)) {
-                return Ok(Node::group(Kind::And(Proximity::default()), children));
+                return Ok(self.intersect(children));
             }
         }
     }
@@ -180,7 +188,7 @@ impl<'a> Parser<'a> {
             _ => self.words(),
         }?;
         while self.input.accept_all(&["=>", "{"]) {
-            self.attributes(node.as_mut().unwrap_or(&mut Node::leaf(Kind::Nothing)))?;
+            self.attributes(&mut node)?;
         }
         self.depth -= 1;
         Ok(node)
@@ -188,13 +196,16 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self, kind: Kind) -> Parsed {
         self.input.take(1);
+        let negates = matches!(kind, Kind::Not);
+        self.is_negated ^= negates;
         let operand = match kind {
             Kind::Not if self.is_dialect_1() && self.scope.is_none() => {
                 self.intersection(b")|=-~\"")
             }
             _ => self.clause(),
         };
-        Ok(operand?.map(|child| Node::new(kind, vec![child])))
+        self.is_negated ^= negates;
+        Ok(Node::new(kind, vec![operand?]))
     }
 
     fn parenthesized(&mut self) -> Parsed {
@@ -209,7 +220,7 @@ impl<'a> Parser<'a> {
             return Err(self.input.syntax_error());
         }
         self.input.take(1);
-        Ok(Some(Node::leaf(Kind::All)))
+        Ok(Node::leaf(Kind::All))
     }
 
     pub fn has_parameter(&self, name: &[u8]) -> bool {

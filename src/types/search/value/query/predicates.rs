@@ -56,7 +56,26 @@ impl Parser<'_> {
         } else {
             self.comparison(field)?
         };
-        Ok(Some(self.if_indexed(field, node)))
+        let is_wrong_type = matches!(node.kind, Kind::Nothing);
+        self.check_negation(field, !is_wrong_type)?;
+        Ok(self.if_indexed(field, node))
+    }
+
+    /// A condition that the index cannot test matches nothing, so its negation would admit the documents that it should exclude.
+    fn check_negation(&self, field: Option<usize>, has_right_type: bool) -> Result<(), Error> {
+        let Some(field) = field.filter(|_| self.is_negated) else {
+            return Ok(());
+        };
+        let field = &self.schema.fields[field];
+        let problem = match (has_right_type, field.options.no_index) {
+            (true, false) => return Ok(()),
+            (true, true) => "it has the option NOINDEX".to_owned(),
+            (false, _) => format!("it is a {} field", field.kind.name()),
+        };
+        let name = excerpt(&field.name);
+        Err(Error::syntax(format!(
+            "Cannot negate this condition on `{name}`, because {problem}"
+        )))
     }
 
     fn if_indexed(&self, field: Option<usize>, node: Node) -> Node {
@@ -77,11 +96,17 @@ impl Parser<'_> {
         let fields = text_fields(self.schema, |position, _| named.contains(&Some(position)));
         let outer = self.scope;
         self.scope = Some(fields & outer.unwrap_or(FieldMask::MAX));
-        let mut alternatives = Vec::from_iter(self.scoped_clause()?);
+        let text_clauses = self.text_clauses;
+        let mut alternatives = vec![self.scoped_clause()?];
         while self.is_dialect_1() && self.accept_scoped_alternative() {
-            alternatives.extend(self.clause()?);
+            alternatives.push(self.clause()?);
         }
+        let mut node = self.unite(alternatives);
         self.scope = outer;
+        // In dialect 1, `@owner: @year:[1 2]` would otherwise be a query without the condition on the owner.
+        if self.text_clauses == text_clauses {
+            return Err(start.syntax_error());
+        }
         // As in Redis, a syntax error in the clause takes precedence.
         if !self.is_dialect_1()
             && named
@@ -91,20 +116,22 @@ impl Parser<'_> {
         {
             return Err(start.error("Expected a TEXT field"));
         }
-        let mut node = Node::group(Kind::Or, alternatives);
-        node.iter_mut().for_each(|node| node.restrict(fields));
+        for field in named.into_iter().flatten() {
+            self.check_negation(Some(field), self.schema.fields[field].is_text())?;
+        }
+        node.restrict(fields);
         Ok(node)
     }
 
     /// From dialect 2, Redis also applies the field of `@field:a` to the patterns, numbers and parameters that directly follow.
     fn scoped_clause(&mut self) -> Parsed {
-        let mut clauses = Vec::from_iter(self.clause()?);
+        let mut clauses = vec![self.clause()?];
         while !self.is_dialect_1()
             && !self.options.is_for_version_0_3
             && !self.input.follows(b'}')
             && self.at_scoped_term()
         {
-            clauses.extend(self.clause()?);
+            clauses.push(self.clause()?);
         }
         Ok(Node::group(Kind::And(Proximity::default()), clauses))
     }
@@ -284,7 +311,7 @@ impl Parser<'_> {
                 "'ismissing' requires defining the field with 'INDEXMISSING': `{name}`"
             )));
         }
-        Ok(Some(Node::leaf(Kind::Missing(position))))
+        Ok(Node::leaf(Kind::Missing(position)))
     }
 
     /// A number of FILTER or GEOFILTER. In dialect 1, an empty one means 0.

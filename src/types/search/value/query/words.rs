@@ -5,10 +5,18 @@ use super::{
     Kind, Lookup, Node, PATTERN_BYTES_MAX, Proximity, TERMS_MAX, check_limit, text_fields,
 };
 use crate::index::text::FieldMask;
-use crate::text::{Pattern, Tokenizer, unescape, word_end};
+use crate::text::{LiteralPhrase, Pattern, Tokenizer, unescape, word_end};
 use crate::{Error, fold};
 
 const FUZZY_DISTANCE_MAX: usize = 3;
+
+/// How a term is written in the query.
+#[derive(Clone, Copy)]
+enum Form {
+    Plain,
+    Quoted,
+    Parameter,
+}
 
 fn affix(leading_star: bool, trailing_star: bool) -> Pattern {
     match (leading_star, trailing_star) {
@@ -31,12 +39,12 @@ impl Parser<'_> {
         if !self.is_dialect_1() || !self.at_plain_word() {
             return self.term();
         }
-        let mut words = Vec::from_iter(self.term()?);
+        let mut words = vec![self.term()?];
         while self.at_plain_word() {
             self.count_clause()?;
-            words.extend(self.term()?);
+            words.push(self.term()?);
         }
-        Ok(Node::group(Kind::And(Proximity::default()), words))
+        Ok(self.intersect(words))
     }
 
     fn at_plain_word(&mut self) -> bool {
@@ -47,87 +55,137 @@ impl Parser<'_> {
 
     /// A minus sign before a digit is not a negation.
     pub fn negative_number(&mut self) -> Parsed {
+        self.text_clauses += 1;
         let text = [self.input.take(1), self.input.word_or_number()?].concat();
         let pattern = affix(false, self.input.accept_adjacent("*"));
-        Ok(Some(self.word(pattern, &unescape(&text), true)))
+        Ok(self.word(pattern, &unescape(&text), true))
     }
 
     fn term(&mut self) -> Parsed {
+        self.text_clauses += 1;
         if let Some(pattern) = self.wildcard_pattern()? {
-            return Ok(Some(self.word(Pattern::Wildcard, &pattern, true)));
+            return Ok(self.word(Pattern::Wildcard, &pattern, true));
         }
         if self.input.rest().starts_with(b"%") {
             return self.fuzzy();
         }
         let leading_star = self.input.accept_adjacent("*");
-        let (raw, quoted, literal) = match self.input.rest() {
-            [b'$', ..] => (self.parameter()?, false, true),
-            [b'"' | b'\'', ..] => (self.input.quoted()?, true, false),
-            _ if leading_star => (self.input.word()?, false, false),
-            _ => (self.input.word_or_number()?, false, false),
+        let (raw, form) = match self.input.rest() {
+            [b'$', ..] => (self.parameter()?, Form::Parameter),
+            [b'"' | b'\'', ..] => (self.input.quoted()?, Form::Quoted),
+            _ if leading_star => (self.input.word()?, Form::Plain),
+            _ => (self.input.word_or_number()?, Form::Plain),
         };
         let trailing_star = self.input.accept_adjacent("*");
         let pattern = affix(leading_star, trailing_star);
         if pattern != Pattern::Exact {
-            let text = if literal { raw.to_vec() } else { unescape(raw) };
+            let text = match form {
+                Form::Parameter => raw.to_vec(),
+                Form::Plain | Form::Quoted => unescape(raw),
+            };
             let mut alternatives = vec![self.word(pattern, &text, true)];
             if self.language().is_chinese() && !raw.is_ascii() {
                 alternatives.extend(self.compound_affix(raw, leading_star, trailing_star)?);
             }
             return Ok(Node::group(Kind::Or, alternatives));
         }
-        if raw.is_empty() {
-            return self.empty_text();
+        match form {
+            _ if raw.is_empty() => self.empty_text(),
+            Form::Plain => self.plain_word(raw),
+            Form::Parameter => self.parameter_word(raw),
+            Form::Quoted => Ok(Node {
+                is_quoted: !self.is_dialect_1(),
+                ..self.phrase(raw, true)?
+            }),
         }
-        let Some(phrase) = self.phrase(raw, quoted)? else {
-            return Ok(None);
-        };
-        if !quoted && word_end(raw, 0) < raw.len() {
-            // A document has a number or a parameter's value as one word if its separators are escaped.
-            self.count_clause()?;
-            let whole = self.word(Pattern::Exact, raw, true);
-            return Ok(Node::group(Kind::Or, vec![whole, phrase]));
+    }
+
+    /// A word or number without quotation marks. In Chinese it may be several words, whose stop words are ignored.
+    fn plain_word(&mut self, text: &[u8]) -> Parsed {
+        let mut phrase = self.phrase(text, false)?;
+        if !phrase.requires_word() {
+            phrase.is_filler = !self.options.no_stop_words;
+            return Ok(phrase);
         }
-        let is_quoted = quoted && !self.is_dialect_1();
-        Ok(Some(Node {
-            is_quoted,
-            ..phrase
-        }))
+        phrase.literal = None;
+        if word_end(text, 0) == text.len() {
+            return Ok(phrase);
+        }
+        // A document has a number as one word if its separators are escaped.
+        self.count_clause()?;
+        let whole = self.word(Pattern::Exact, text, true);
+        Ok(Node::group(Kind::Or, vec![whole, phrase]))
+    }
+
+    /// The value of a parameter is one word, whatever separators it has. Only Chinese without separators is split into words.
+    fn parameter_word(&mut self, value: &[u8]) -> Parsed {
+        if self.has_no_separators(value) {
+            return self.phrase(value, false);
+        }
+        // No word has a control character, but the derived terms of the index begin with one.
+        if value.iter().any(u8::is_ascii_control) {
+            return Ok(Node::leaf(Kind::Nothing));
+        }
+        Ok(self.word(Pattern::Exact, &unescape(value), true))
+    }
+
+    fn has_no_separators(&self, text: &[u8]) -> bool {
+        let mut tokenizer = Tokenizer::new(text, self.language(), &self.schema.synonyms);
+        let mut end = 0;
+        while let Some((_, place)) = tokenizer.next_word()
+            && place.start == end
+        {
+            end = place.end;
+        }
+        end == text.len()
     }
 
     /// The phrase with open ends for a Chinese prefix, suffix or infix of several words. `None` for a single word.
-    fn compound_affix(&mut self, text: &[u8], leading_star: bool, trailing_star: bool) -> Parsed {
-        let Some(mut phrase) = self
-            .phrase(text, true)?
-            .filter(|it| !it.children.is_empty())
-        else {
+    fn compound_affix(
+        &mut self,
+        text: &[u8],
+        leading_star: bool,
+        trailing_star: bool,
+    ) -> Result<Option<Node>, Error> {
+        let mut phrase = self.phrase(text, true)?;
+        let Some(last) = phrase.children.len().checked_sub(1) else {
             return Ok(None);
         };
-        let last = phrase.children.len() - 1;
         for (at, child) in phrase.children.iter_mut().enumerate() {
             if let Kind::Word { word, .. } = &mut child.kind {
                 word.pattern = affix(leading_star && at == 0, trailing_star && at == last);
             }
         }
+        if let Some(literal) = &mut phrase.literal {
+            literal.open_ends(leading_star, trailing_star);
+        }
         Ok(Some(phrase))
     }
 
-    /// Tokenizes like a document. Several words must be adjacent.
+    /// Tokenizes like a document. Several words must be adjacent, and text without words matches nothing.
     fn phrase(&mut self, text: &[u8], verbatim: bool) -> Parsed {
         let schema = self.schema;
-        let (mut tokenizer, mut words) = (
-            Tokenizer::new(text, self.language(), &schema.synonyms),
-            Vec::new(),
-        );
+        let mut tokenizer = Tokenizer::new(text, self.language(), &schema.synonyms);
+        let mut words = Vec::new();
+        let mut has_stop_words = false;
+        // With NOSTOPWORDS a stop word is a term that no document has, so its negation would exclude nothing.
+        let separates_stop_words = !self.options.no_stop_words || self.is_negated;
         while let Some((word, _)) = tokenizer.next_word() {
-            if self.options.no_stop_words || !self.stop_words.contains(word) {
-                if !words.is_empty() {
-                    self.count_clause()?;
-                }
-                words.push(self.word(Pattern::Exact, word, verbatim));
+            if separates_stop_words && self.stop_words.contains(word) {
+                has_stop_words = true;
+                continue;
             }
+            if !words.is_empty() {
+                self.count_clause()?;
+            }
+            words.push(self.word(Pattern::Exact, word, verbatim));
         }
-        Ok(Node::group(Kind::And(Proximity::PHRASE), words))
+        if has_stop_words && words.is_empty() {
+            return Ok(self.only_stop_words(text));
+        }
+        let mut phrase = Node::group(Kind::And(Proximity::PHRASE), words);
+        phrase.literal = has_stop_words.then(|| self.literal_phrase(text));
+        Ok(phrase)
     }
 
     fn empty_text(&mut self) -> Parsed {
@@ -140,7 +198,7 @@ impl Parser<'_> {
         }) {
             return Err(empty_not_indexed());
         }
-        Ok(Some(self.word(Pattern::Exact, b"", true)))
+        Ok(self.word(Pattern::Exact, b"", true))
     }
 
     fn fuzzy(&mut self) -> Parsed {
@@ -154,7 +212,7 @@ impl Parser<'_> {
         };
         (0..distance).try_for_each(|_| self.input.expect("%"))?;
         check_limit(text.len(), PATTERN_BYTES_MAX, "bytes in a fuzzy term")?;
-        Ok(Some(self.word(Pattern::Fuzzy(distance), &text, true)))
+        Ok(self.word(Pattern::Fuzzy(distance), &text, true))
     }
 
     /// Parses `w'pattern'`, if it comes next.
@@ -179,11 +237,25 @@ impl Parser<'_> {
         Ok(Some(pattern.to_vec()))
     }
 
+    /// The TEXT fields in which a word is searched.
+    fn searched_fields(&self) -> FieldMask {
+        match self.scope {
+            // INFIELDS must not cancel an exclusion such as `-@blocked:ann`.
+            Some(fields) if self.is_negated => fields,
+            scope => scope.unwrap_or(FieldMask::MAX) & self.allowed_fields,
+        }
+    }
+
+    pub fn literal_phrase(&self, text: &[u8]) -> Box<LiteralPhrase> {
+        let fields = self.searched_fields();
+        let synonyms = &self.schema.synonyms;
+        Box::new(LiteralPhrase::new(text, fields, self.language(), synonyms))
+    }
+
     fn word(&self, pattern: Pattern, text: &[u8], verbatim: bool) -> Node {
-        let fields = self.scope.unwrap_or(FieldMask::MAX) & self.allowed_fields;
         let word = Box::new(Lookup {
             tag_field: None,
-            fields,
+            fields: self.searched_fields(),
             pattern,
             text: fold(text),
         });
