@@ -13,6 +13,8 @@
 //! - `scan.rs`: the stages of the second phase
 //! - `plan.rs`: binds a query to the index
 //! - `window.rs`, `filter.rs`, `proximity.rs`, `neighbors.rs`: matching
+//! - `exclusions.rs`: makes negated patterns and vector ranges exact
+//! - `recheck.rs`: tests single documents as they are now
 //! - `score.rs`, `penalty.rs`: the scorers
 //! - `prune.rs`, `bounds.rs`: find the matches that need no score
 //! - `shortlist.rs`: the first documents of an order, with which a search can stop early
@@ -24,6 +26,7 @@
 mod batch;
 mod best;
 mod bounds;
+mod exclusions;
 mod filter;
 mod hits;
 mod neighbors;
@@ -32,6 +35,7 @@ mod plan;
 mod profile;
 mod proximity;
 mod prune;
+mod recheck;
 mod scan;
 mod score;
 mod search;

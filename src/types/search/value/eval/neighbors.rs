@@ -82,6 +82,20 @@ impl NeighborSearch {
 }
 
 impl Neighbors {
+    /// Documents in ID order that may be within a range. Their distances are computed when they are asked for.
+    pub fn unmeasured(clause: usize, ids: impl Iterator<Item = DocId>) -> Neighbors {
+        let neighbor = |document| Neighbor {
+            document,
+            distance: f64::INFINITY,
+        };
+        Neighbors {
+            clause,
+            list: ids.map(neighbor).collect(),
+            // Every document is newer than this.
+            version: 0,
+        }
+    }
+
     pub fn from(&self, id: DocId) -> &[Neighbor] {
         &self.list[self.list.partition_point(|neighbor| neighbor.document < id)..]
     }

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 
 use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
+use crate::Error;
 use crate::index::dictionary::TermId;
 use crate::index::pair_filter::PairHash;
 use crate::index::text::{FieldMask, TextIndex, each_occurrence, has_pair};
@@ -46,9 +47,18 @@ impl PositionWork {
         self.longest.set(0);
     }
 
-    /// If so, the results are invalid.
-    pub fn is_exceeded(&self) -> bool {
+    fn is_exceeded(&self) -> bool {
         self.is_exceeded.get()
+    }
+
+    /// Fails if the limit was exceeded. The results are then invalid.
+    pub fn check(&self) -> Result<(), Error> {
+        if self.is_exceeded() {
+            return Err(Error::limit(
+                "Too many word positions to compare in one document; repeat fewer words in the query",
+            ));
+        }
+        Ok(())
     }
 
     /// False if the work must not be done.

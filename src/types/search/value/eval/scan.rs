@@ -1,4 +1,5 @@
-//! Drives a query through its stages: the vector ranges, the filter and search of KNN, and the pass that yields the matches.
+//! Drives a query through its stages: the negated patterns, the vector ranges, the filter and search of KNN, and the pass that
+//! yields the matches.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::sync::Arc;
 use roaring::RoaringBitmap;
 
 use super::batch::{Batch, Scores};
+use super::exclusions::Exclusions;
 use super::neighbors::{NeighborSearch, Neighbors};
 use super::plan::{Context, Plan, Planner};
 use super::proximity::PositionWork;
@@ -60,6 +62,7 @@ type Consumer<'a> = dyn FnMut(&Batch<'_>, &mut usize) -> Option<DocId> + 'a;
 pub struct Scan {
     query: Arc<Query>,
     statistics: Arc<Statistics>,
+    exclusions: Exclusions,
     neighbors: Vec<Neighbors>,
     search: NeighborSearch,
     /// The documents among which KNN searches.
@@ -77,6 +80,7 @@ impl Scan {
             ..Pass::default()
         };
         Scan {
+            exclusions: Exclusions::new(&query),
             query,
             statistics,
             neighbors: Vec::new(),
@@ -115,12 +119,8 @@ impl Scan {
 
     /// Fails if a step has met a document that is too costly to evaluate. The matches are then invalid.
     pub fn check(&self) -> Result<(), Error> {
-        if self.position_work.is_exceeded() {
-            return Err(Error::limit(
-                "Too many word positions to compare in one document; repeat fewer words in the query",
-            ));
-        }
-        Ok(())
+        self.position_work.check()?;
+        self.exclusions.check()
     }
 
     /// Begins again with all documents.
@@ -156,6 +156,12 @@ impl Scan {
         consume: &mut Consumer<'_>,
     ) -> bool {
         let query = &*self.query;
+        if !self
+            .exclusions
+            .prepare(index, query, &mut self.statistics, budget)
+        {
+            return false;
+        }
         loop {
             let context = Context {
                 index,
@@ -167,16 +173,21 @@ impl Scan {
             };
             let remaining = query.vectors.len() - self.neighbors.len();
             if remaining == 0 {
-                return self.pass.step(&context, &mut budget, consume);
+                return self
+                    .pass
+                    .step(&context, &mut self.exclusions, &mut budget, consume);
             }
             let is_filtered = !matches!(query.root.kind, Kind::All | Kind::Optional)
                 || source.hides_keys()
                 || self.knn_filter.is_some();
             if remaining == 1 && query.knn().is_some() && is_filtered {
                 let (pass, filter) = self.knn_filter.get_or_insert_default();
-                if !pass.step(&context, &mut budget, &mut |batch, budget| {
-                    add_to_filter(filter, batch, budget)
-                }) {
+                if !pass.step(
+                    &context,
+                    &mut self.exclusions,
+                    &mut budget,
+                    &mut |batch, budget| add_to_filter(filter, batch, budget),
+                ) {
                     return false;
                 }
             }
@@ -241,6 +252,7 @@ impl Pass {
     fn step(
         &mut self,
         context: &Context<'_>,
+        exclusions: &mut Exclusions,
         budget: &mut usize,
         consume: &mut Consumer<'_>,
     ) -> bool {
@@ -288,6 +300,7 @@ impl Pass {
             context.position_work.begin_window();
             let mut matches =
                 match_window(context, &mut plan, &mut window, self.shortlist.as_ref());
+            exclusions.enforce(context, &mut window, &mut matches);
             let scores = if self.scored && !matches.is_empty() {
                 let floor = self.floor.borrow();
                 score_window(

@@ -1,7 +1,7 @@
 //! The first phase of a query: the corpus statistics and pattern expansions on which all shards must agree.
 //!
 //! A pattern expands to its first matching terms in byte order. A term among the first of all shards is also among the first of
-//! each shard that has it, so the merged counts are exact.
+//! each shard that has it, so the merged counts are exact. Negated patterns are left to each shard (`exclusions.rs`).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -79,6 +79,36 @@ impl Statistics {
             .any(|counts| counts.expansions.len() > self.max_expansions)
     }
 
+    /// Adds a term to those of a pattern, and lifts the limit on their number.
+    pub(super) fn add_expansion(&mut self, number: usize, term: &[u8]) {
+        self.max_expansions = usize::MAX;
+        if self.lookups.len() <= number {
+            self.lookups.resize_with(number + 1, Counts::default);
+        }
+        let expansions = &mut self.lookups[number].expansions;
+        if !expansions.contains_key(term) {
+            expansions.insert(term.to_vec(), 0);
+        }
+    }
+
+    /// These statistics, with the terms of the negated patterns from [`Survey::of_negated_patterns`].
+    pub(super) fn with_negated_patterns(&self, query: &Query, mut negated: Statistics) -> Self {
+        let lookups = query.lookups.iter().zip(&mut negated.lookups);
+        for ((lookup, counts), merged) in lookups.zip(&self.lookups) {
+            if !lookup.is_negated_pattern() {
+                counts.clone_from(merged);
+                while counts.expansions.len() > self.max_expansions {
+                    counts.expansions.pop_last();
+                }
+            }
+        }
+        Statistics {
+            documents: self.documents,
+            total_length: self.total_length,
+            ..negated
+        }
+    }
+
     pub(super) fn average_length(&self) -> f64 {
         self.total_length.max(1) as f64 / self.documents.max(1) as f64
     }
@@ -115,6 +145,8 @@ pub struct Survey {
     /// The term whose visible documents are being counted.
     counting: Option<(Vec<u8>, VisibleCount)>,
     bytes: usize,
+    /// Whether it expands only the negated patterns, instead of all other lookups.
+    is_for_negated_patterns: bool,
 }
 
 impl Survey {
@@ -130,7 +162,19 @@ impl Survey {
             paused: None,
             counting: None,
             bytes: 0,
+            is_for_negated_patterns: false,
         }
+    }
+
+    /// Starts a survey that expands only the negated patterns. Together they get `terms_max` terms, or each the query's limit.
+    pub(super) fn of_negated_patterns(query: Arc<Query>, terms_max: usize) -> Survey {
+        let lookups = query.lookups.iter();
+        let pattern_count = lookups.filter(|lookup| lookup.is_negated_pattern()).count();
+        let max_expansions = query.max_expansions.max(terms_max / pattern_count.max(1));
+        let mut survey = Survey::new(query);
+        survey.statistics.max_expansions = max_expansions;
+        survey.is_for_negated_patterns = true;
+        survey
     }
 
     /// Works for about `budget` nanoseconds. Returns true when done.
@@ -144,6 +188,7 @@ impl Survey {
             }
             let (mut counts, start) = self.paused.take().unwrap_or_default();
             match index.dictionary(lookup.tag_field) {
+                _ if lookup.is_negated_pattern() != self.is_for_negated_patterns => {}
                 None => {}
                 Some(dictionary) if lookup.pattern == Pattern::Exact => {
                     counts.documents = dictionary.documents(&lookup.text)
@@ -154,7 +199,7 @@ impl Survey {
                         dictionary.expand(&mut matcher, &start, budget, &mut |term, documents| {
                             self.bytes += EXPANSION_BYTES + term.len();
                             counts.expansions.insert(term.to_vec(), documents);
-                            if counts.expansions.len() > self.query.max_expansions {
+                            if counts.expansions.len() > self.statistics.max_expansions {
                                 ControlFlow::Break(())
                             } else {
                                 ControlFlow::Continue(())
@@ -207,7 +252,8 @@ impl Survey {
     /// Looks for the next term of the current lookup. True if there is none.
     fn find_term(&mut self, index: &Index, budget: &mut usize) -> bool {
         let lookup = &self.query.lookups[self.statistics.lookups.len()];
-        let Some(dictionary) = index.dictionary(lookup.tag_field) else {
+        let dictionary = index.dictionary(lookup.tag_field);
+        let Some(dictionary) = dictionary.filter(|_| !lookup.is_negated_pattern()) else {
             return true;
         };
         if lookup.pattern == Pattern::Exact {

@@ -45,7 +45,7 @@ use numeric::NumericIndex;
 use slotwise_foundation::base::hash::hash;
 use slotwise_foundation::base::wire::wire_struct;
 use slotwise_vector::VectorIndex;
-use text::TextIndex;
+use text::{TextIndex, each_occurrence};
 use values::Values;
 pub use visible::VisibleCount;
 
@@ -265,6 +265,24 @@ impl Index {
             None => Some(&self.text.dictionary),
             Some(Some(Store::Tag { dictionary, .. })) => Some(dictionary),
             Some(_) => None,
+        }
+    }
+
+    /// A document's distinct terms in the same dictionary.
+    pub(super) fn terms_of(&self, id: DocId, tag_field: Option<usize>) -> Vec<&[u8]> {
+        match tag_field.map(|field| self.store(field)) {
+            None => {
+                let mut terms = Vec::new();
+                each_occurrence(self.text.tokens(id), 0, |term, _, _| terms.push(term));
+                terms.sort_unstable();
+                terms.dedup();
+                let dictionary = &self.text.dictionary;
+                terms.iter().map(|term| dictionary.text(*term)).collect()
+            }
+            Some(Some(Store::Tag { dictionary, tags })) => {
+                tags.iter(id).map(|tag| dictionary.text(tag)).collect()
+            }
+            Some(_) => Vec::new(),
         }
     }
 

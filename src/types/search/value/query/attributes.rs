@@ -97,6 +97,7 @@ impl Parser<'_> {
             field,
             search,
             alias,
+            is_negated,
             ..
         } = &mut self.vectors[clause];
         let kind = &self.schema.fields[*field].kind;
@@ -109,7 +110,8 @@ impl Parser<'_> {
             }
             b"epsilon" => search.epsilon = Some(attribute.number(f64::MIN_POSITIVE, f64::MAX)?),
             b"hybrid_policy" => {
-                search.exact = attribute.choice(&["batches", "adhoc_bf", "adhoc"])? > 0
+                search.exact =
+                    attribute.choice(&["batches", "adhoc_bf", "adhoc"])? > 0 || *is_negated
             }
             // These tune algorithms that are not used here.
             b"batch_size" | b"search_buffer_capacity" => _ = attribute.integer(1, i64::MAX)?,
@@ -169,12 +171,15 @@ impl Parser<'_> {
             }
             VectorError::NotFinite => vector_error("an element of the query vector is not finite"),
         })?;
-        let search = VectorQuery::new(target);
+        let mut search = VectorQuery::new(target);
+        // A vector that a graph search missed would not be excluded.
+        search.exact = self.is_negated;
         self.vectors.push(VectorClause {
             field,
             blob: blob.to_vec(),
             search,
             alias: None,
+            is_negated: self.is_negated,
             parameter: parameter.to_vec(),
         });
         check_limit(self.vectors.len(), VECTOR_CLAUSES_MAX, "vector clauses")?;

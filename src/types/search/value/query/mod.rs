@@ -169,6 +169,15 @@ pub(super) struct Lookup {
     pub fields: FieldMask,
     pub pattern: Pattern,
     pub text: Vec<u8>,
+    /// Whether it excludes documents.
+    pub is_negated: bool,
+}
+
+impl Lookup {
+    /// Such a pattern must not miss a term, so each shard expands it for itself (`eval/exclusions.rs`).
+    pub fn is_negated_pattern(&self) -> bool {
+        self.is_negated && self.pattern != Pattern::Exact
+    }
 }
 
 #[derive(Debug)]
@@ -178,6 +187,8 @@ pub(super) struct VectorClause {
     pub search: VectorQuery,
     /// The name under which results carry the distance.
     pub alias: Option<Vec<u8>>,
+    /// Whether it excludes documents.
+    pub is_negated: bool,
     parameter: Vec<u8>,
 }
 

@@ -258,6 +258,7 @@ impl Parser<'_> {
             fields: self.searched_fields(),
             pattern,
             text: fold(text),
+            is_negated: self.is_negated,
         });
         Node::leaf(Kind::Word {
             word,
@@ -285,6 +286,7 @@ impl Parser<'_> {
                 fields: FieldMask::MAX,
                 pattern,
                 text,
+                is_negated: self.is_negated,
             })?;
             if !self.input.accept("|") {
                 self.input.expect("}")?;
@@ -332,13 +334,13 @@ impl Parser<'_> {
         }
     }
 
-    /// Adds a lookup, unless it is an affix that is too short to match anything.
+    /// Adds a lookup, unless it is an affix that is too short to find documents. Such an affix still excludes them.
     pub fn add_lookup(&mut self, lookup: Lookup) -> Result<(), Error> {
         let is_affix = matches!(
             lookup.pattern,
             Pattern::Prefix | Pattern::Suffix | Pattern::Infix
         );
-        if !is_affix || lookup.text.len() >= self.options.min_prefix {
+        if !is_affix || lookup.is_negated || lookup.text.len() >= self.options.min_prefix {
             self.lookups.push(lookup);
         }
         check_limit(self.lookups.len(), TERMS_MAX, "terms")

@@ -226,3 +226,49 @@ fn conditions_on_random_names_agree_with_a_model() {
         assert!(found.into_iter().eq(expected), "{text} with {name:?}");
     }
 }
+
+#[test]
+fn a_negated_pattern_excludes_all_its_terms_on_both_sides_of_each_limit() {
+    // Each of the two shards expands up to 10,000 negated terms, and tests its documents one by one beyond that.
+    for count in [300, 20_000, 20_002, 30_000] {
+        let mut corpus = Corpus::new(schema(), 2);
+        for key in 0..count + 20 {
+            let word = format!("{}{key}", if key < count { "secret" } else { "open" });
+            corpus.set(key, Some(Record::new(&[(BODY, &word), (TAG, &word)])));
+        }
+        corpus.budget = 400_000;
+        let open = Vec::from_iter((count..count + 20).map(|key| key.to_string()));
+        for text in [
+            "-secret*",
+            "-s*",
+            "-@tag:{s*}",
+            "-@tag:{w'*cre*'}",
+            "op* -*ecr*",
+        ] {
+            let found = corpus.search(text, top(Order::Key, 30));
+            assert_eq!((found.total, keys(&found)), (20, open.clone()), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_document_with_too_many_terms_for_its_patterns_is_an_error() {
+    let words = Vec::from_iter((0..20_000).map(|number| format!("w{number}")));
+    let corpus = Corpus::of(schema(), BODY, &[&words.join(" ")]);
+    let matches = |text: &str| {
+        corpus
+            .parse(text)
+            .unwrap()
+            .matches(&corpus.shards[0], &corpus, 0)
+    };
+    assert_eq!(matches(&"w1* ".repeat(50)), Ok(true));
+    let error = matches(&"w1* ".repeat(500)).unwrap_err();
+    assert!(error.message.contains("use fewer patterns"), "{error}");
+
+    // The first pattern exceeds its limit, so the scan has to test the document.
+    let text = format!("-@title:w* {}", "-zz* ".repeat(500));
+    let query = corpus.parse(&text).unwrap();
+    let mut search = Search::new(query.clone(), corpus.survey(&query), top(Order::Key, 1));
+    while !search.step(&corpus.shards[0], &corpus, usize::MAX, &mut |_| ()) {}
+    assert_eq!(search.check(), Err(error));
+}

@@ -283,12 +283,8 @@ fn queries_agree_with_a_naive_evaluator_for_any_shard_count() {
 #[test]
 fn a_paused_query_finds_each_unchanged_match_once_and_only_current_matches() {
     let (mut corpus, random) = (corpus(4, 300, 1), &mut Random::new(4));
-    for _ in 0..60 {
+    for _ in 0..300 {
         let (text, oracle) = query(&corpus, random, 2);
-        // Patterns are expanded once, so a negated one can miss a new term.
-        if text.contains(['*', '%']) || text.contains("VECTOR") && text.contains('-') {
-            continue;
-        }
         let query = corpus.parse(&text).unwrap();
         let mut scan = Scan::new(query.clone(), corpus.survey(&query), true);
         let mut search = Search::new(
@@ -328,6 +324,20 @@ fn a_paused_query_finds_each_unchanged_match_once_and_only_current_matches() {
         }
     }
     corpus.compare_with_rebuild();
+}
+
+#[test]
+fn the_test_of_a_single_document_agrees_with_a_naive_evaluator() {
+    let (corpus, random) = (corpus(6, 6500, 1), &mut Random::new(6));
+    let index = &corpus.shards[0];
+    for _ in 0..200 {
+        let (text, oracle) = query(&corpus, random, 3);
+        let query = corpus.parse(&text).unwrap();
+        for (key, record) in corpus.records.iter().step_by(97) {
+            let matches = query.matches(index, &corpus, index.id(key).unwrap());
+            assert_eq!(matches, Ok(oracle(record).is_some()), "{text}: {record:?}");
+        }
+    }
 }
 
 fn levenshtein(a: &str, b: &str) -> usize {
