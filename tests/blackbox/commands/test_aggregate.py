@@ -148,7 +148,7 @@ def test_a_cursor_loads_documents_page_by_page(sales):
     page, cursor = sales.must(*"FT.AGGREGATE sales * LOAD 1 city SORTBY 1 @price MAX 5 WITHCURSOR COUNT 2".split())
     assert [row[1] for row in page[1:]] == [b"Oslo", b"Rome"]
     sales.pipeline([("DEL", "sale:2"), ("HSET", "sale:3", "city", "Bern", "price", 99)])
-    assert sales.must("FT.CURSOR", "READ", "sales", cursor) == [[30, [b"city", b"Bern", b"price", b"3"]], cursor]
+    assert sales.must("FT.CURSOR", "READ", "sales", cursor) == [[30, [b"city", b"Bern", b"price", b"99"]], cursor]
     assert sales.must("FT.CURSOR", "READ", "sales", cursor) == [[30, [b"city", b"Rome", b"price", b"4"]], 0]
 
 

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::cursor::Paging;
 use super::first_rows::{FirstRows, Ranked};
+use super::late_loading::LateColumns;
 use super::matching::{MatchOptions, Matching, open};
-use super::pipeline::{self, Aggregated, Pipeline, Then, memory_limit};
+use super::pipeline::{self, Aggregated, Input, Pipeline, Then, memory_limit};
 use super::remainder::Remainder;
 use super::rows::Page;
 use super::{INDEX, command, docs};
@@ -153,7 +154,7 @@ pub(super) fn begin(
     let Request {
         builder,
         options,
-        paging,
+        mut paging,
         adds_scores,
     } = Request::parse(origin, args, 3, &mut |_| Ok(false))?;
     let matching = Matching::new(&definition, args.get(2), &options)?;
@@ -178,22 +179,32 @@ pub(super) fn begin(
         )
     })?;
     // The pages of a distributed query do not return to the other nodes.
-    let late = paging
-        .as_ref()
-        .filter(|_| !origin.is_distributed())
-        .map_or_else(Vec::new, |_| plan.defer_loading());
+    let deferred = match paging.is_some() && !origin.is_distributed() {
+        true => plan.defer_loading(),
+        false => Vec::new(),
+    };
+    let plan = Arc::new(plan);
     let dialect = options.query.dialect;
     let operand_dialect = if origin.has_older_nodes() { 1 } else { dialect };
-    let mut inputs = pipeline::inputs(&plan, schema, dialect, operand_dialect);
-    let mut ending = Ending {
+    let all_inputs = || pipeline::inputs(&plan, schema, dialect, operand_dialect);
+    let mut inputs = all_inputs();
+    if let Some(paging) = paging.as_mut().filter(|_| !deferred.is_empty()) {
+        for &column in &deferred {
+            inputs[column] = Input::Null;
+        }
+        paging.late = Some(Arc::new(LateColumns {
+            query: query.clone(),
+            plan: plan.clone(),
+            inputs: all_inputs(),
+            deferred,
+        }));
+    }
+    let ending = Ending {
         definition: definition.clone(),
         paging,
         finish: Box::new(finish),
     };
-    if let Some(paging) = &mut ending.paging {
-        paging.load_late(&late, &mut inputs);
-    }
-    let pipeline = Pipeline::new(Arc::new(plan), inputs);
+    let pipeline = Pipeline::new(plan, inputs);
     let first_rows = FirstRows::of(origin, &pipeline, schema);
     Ok(match first_rows {
         Some(first_rows) if first_rows.are_few() => {

@@ -1,33 +1,33 @@
 //! WITHCURSOR and FT.CURSOR.
 //!
-//! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page.
-//! An unsorted cursor gets its rows only when it is first read (`remainder.rs`).
+//! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page
+//! (`late_loading.rs`). An unsorted cursor gets its rows only when it is first read (`remainder.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::late_loading::{LateColumns, Loading};
 use super::matching::open;
 use super::meter::Meter;
-use super::pipeline::{Aggregated, Fetch, Input, Rows, Then};
+use super::pipeline::{Aggregated, Rows, Then};
 use super::remainder::Remainder;
 use super::rows::Page;
 use super::{INDEX, command, docs};
 use slotwise_dispatch::client::{Context, Step};
 use slotwise_dispatch::query::{CursorAccount, Origin, Outcome, Phase, Slice, Task};
-use slotwise_dispatch::routing::require_whole_slots;
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::base::background_drop::BackgroundDrop;
 use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::base::number::parse_u64;
-use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::aggregate::{Plan, Results};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::{Definition, Usage};
 use slotwise_search::cursors::Cursor;
+use slotwise_search::error_texts;
 use slotwise_search::value::Value;
-use slotwise_search::{Source, error_texts};
 use slotwise_shard::Shard;
 
 /// A page leaves its cursor without yielding.
@@ -109,8 +109,8 @@ pub(super) struct Paging {
     /// The limits for loading a page.
     budget: Budget,
     pub timeout: Duration,
-    /// The columns that are loaded for each page.
-    late: Arc<[(usize, Fetch)]>,
+    /// The columns that are loaded for each page, if there are any.
+    pub late: Option<Arc<LateColumns>>,
     account: Arc<CursorAccount>,
 }
 
@@ -166,7 +166,7 @@ impl Paging {
                     begun_ms: shard.steady_ms,
                     budget: shard.budget(),
                     timeout: Duration::MAX,
-                    late: Arc::default(),
+                    late: None,
                     account: Arc::default(),
                 });
             }
@@ -177,16 +177,6 @@ impl Paging {
     pub fn attach_to(&mut self, origin: &mut Origin<'_>) {
         origin.cursor = Some(self.account.clone());
         self.begun_ms -= origin.clock.elapsed().as_millis() as i64;
-    }
-
-    /// Takes over the inputs that [`Plan::defer_loading`] has named.
-    pub fn load_late(&mut self, columns: &[usize], inputs: &mut [Input]) {
-        let take = |column: &usize| match std::mem::replace(&mut inputs[*column], Input::Null) {
-            Input::Document(fetch) => (*column, fetch),
-            Input::Key => (*column, Fetch::Key),
-            _ => unreachable!("only fields of the document are deferred"),
-        };
-        self.late = columns.iter().map(take).collect();
     }
 
     /// Opens a cursor, and returns its ID.
@@ -308,11 +298,10 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         return Ok(remainder.build(&definition, args.caller.resp3, then));
     }
     state.attach_to(origin);
-    let page = next_page(&definition, id, cursor, now_ms);
-    Ok(if page.late.is_empty() {
-        Phase::resume(|slice, reply| page.write(slice, reply))
-    } else {
-        page.load_and_write(definition)
+    let mut page = next_page(&definition, id, cursor, now_ms);
+    Ok(match page.late.take() {
+        None => Phase::resume(|slice, reply| page.write(slice, reply)),
+        Some(late) => page.load_and_write(definition, late),
     })
 }
 
@@ -395,7 +384,7 @@ pub(super) struct CursorPage {
     rows: Vec<Vec<Value>>,
     plan: Arc<Plan>,
     total: usize,
-    late: Arc<[(usize, Fetch)]>,
+    late: Option<Arc<LateColumns>>,
     warnings: Vec<&'static str>,
     /// Zero after the last page.
     next_id: u64,
@@ -414,41 +403,37 @@ impl CursorPage {
         reply: &mut Reply<'_>,
     ) -> Outcome {
         self.warnings = warnings;
-        if self.late.is_empty() {
-            self.write(slice, reply)
-        } else {
-            Ok(self.load_and_write(definition))
+        match self.late.take() {
+            None => self.write(slice, reply),
+            Some(late) => Ok(self.load_and_write(definition, late)),
         }
     }
 
-    /// Omits the rows whose documents are gone.
-    fn load_and_write(mut self, definition: Arc<Definition>) -> Phase {
-        let keys = self
-            .rows
-            .iter_mut()
-            .map(|row| row.pop().unwrap_or_default())
-            .collect();
-        let task = Loading {
-            definition,
-            late: self.late.clone(),
-            keys,
-            next: 0,
-            loaded: Vec::new(),
-            bytes: 0,
-            meter: self.meter.clone(),
+    /// Omits the rows whose documents are gone or no longer match.
+    fn load_and_write(mut self, definition: Arc<Definition>, late: Arc<LateColumns>) -> Phase {
+        let rows = self.rows.iter_mut();
+        let provenances = rows.map(|row| row.pop().unwrap_or_default()).collect();
+        let loading = Loading::new(definition.clone(), late, provenances, self.meter.clone());
+        let id = self.next_id;
+        let make = move || {
+            let mut loading = loading.clone();
+            let definition = definition.clone();
+            move |shard: &mut Shard, slice: &Slice| {
+                // These rows have left the cursor, so a client that read on after an error would miss them without knowing.
+                let close_cursor = |_: &ErrorReply| definition.cursors.close(id);
+                loading.run(shard, slice).inspect_err(close_cursor)
+            }
         };
-        Phase::scatter_locally(
-            move || task.clone(),
-            move |parts, slice, reply| {
-                let mut exists = vec![false; self.rows.len()];
-                for (row, column, value) in parts.into_iter().flatten() {
-                    (exists[row], self.rows[row][column]) = (true, value);
-                }
-                let mut exists = exists.into_iter();
-                self.rows.retain(|_| exists.next() == Some(true));
-                self.write(slice, reply)
-            },
-        )
+        Phase::scatter_locally(make, move |parts, slice, reply| {
+            let mut is_loaded = vec![false; self.rows.len()];
+            for cell in parts.into_iter().flatten() {
+                is_loaded[cell.row] = true;
+                self.rows[cell.row][cell.column] = cell.value;
+            }
+            let mut is_loaded = is_loaded.into_iter();
+            self.rows.retain(|_| is_loaded.next() == Some(true));
+            self.write(slice, reply)
+        })
     }
 
     fn write(self, slice: &Slice, reply: &mut Reply<'_>) -> Outcome {
@@ -469,53 +454,5 @@ impl CursorPage {
         });
         reply.array(2);
         page.write(self.warnings, end, slice, reply)
-    }
-}
-
-/// Loads the fields of a page's documents on one shard.
-#[derive(Clone)]
-struct Loading {
-    definition: Arc<Definition>,
-    late: Arc<[(usize, Fetch)]>,
-    keys: Arc<[Value]>,
-    next: usize,
-    loaded: Vec<(usize, usize, Value)>,
-    bytes: usize,
-    meter: Meter,
-}
-
-impl Task for Loading {
-    /// Row, column and value.
-    type Output = Vec<(usize, usize, Value)>;
-
-    fn run(
-        &mut self,
-        shard: &mut Shard,
-        slice: &Slice,
-    ) -> Result<Option<Self::Output>, ErrorReply> {
-        require_whole_slots(shard, self.definition.slot, &Caller::default())
-            .map_err(|_| ErrorReply::CURSOR_SLOTS_MOVED)?;
-        let (_, documents) = shard.local_index(&self.definition)?;
-        while let Some(Value::Text(key)) = self.keys.get(self.next) {
-            let row = self.next;
-            self.next += 1;
-            if Key::new(key).shard(shard.keyspace.shards()) == shard.index
-                && !documents.is_hidden(key)
-                && let Some(document) = documents.get(key)
-            {
-                self.meter.begin_step(slice);
-                for (column, fetch) in self.late.iter() {
-                    self.meter.check_time(slice)?;
-                    let value = fetch.read(&document)?;
-                    self.bytes += value.bytes();
-                    self.meter.hold(self.bytes)?;
-                    self.loaded.push((row, *column, value));
-                }
-                if slice.is_over() {
-                    return Ok(None);
-                }
-            }
-        }
-        Ok(Some(std::mem::take(&mut self.loaded)))
     }
 }

@@ -16,6 +16,7 @@
 //! - `hybrid.rs`: FT.HYBRID; `hybrid_options.rs` has its syntax
 //! - `info.rs`: FT.INFO; `describe.rs` has its part about the schema
 //! - `inspect.rs`: FT._LIST, FT.TAGVALS, FT.SYNDUMP and FT.EXPLAIN
+//! - `late_loading.rs`: loads the fields of a cursor's page, if its documents still match
 //! - `matching.rs`: what all queries share: opening an index, their options, and evaluation on all shards
 //! - `meter.rs`: the time and memory of a query's task
 //! - `profile.rs`: FT.PROFILE
@@ -46,6 +47,7 @@ mod hybrid;
 mod hybrid_options;
 mod info;
 mod inspect;
+mod late_loading;
 mod matching;
 mod meter;
 mod pipeline;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use super::late_loading::Provenance;
 use super::matching::{Evaluation, Matching, STEP_NS};
 use super::meter::{Meter, STALL_MIN};
 use slotwise_dispatch::query::{Outcome, Phase, Slice};
@@ -37,7 +38,6 @@ pub fn memory_limit(config: &Config) -> MemoryLimit {
 
 /// What is read from a document, and in which dialect.
 pub(super) enum Fetch {
-    Key,
     AllFields(u8),
     /// A value for the steps.
     Operand(Selector, u8),
@@ -50,7 +50,6 @@ pub(super) enum Fetch {
 impl Fetch {
     pub fn read(&self, document: &Document<'_>) -> Result<Value, ErrorReply> {
         Ok(match self {
-            Fetch::Key => Value::text(document.key()),
             Fetch::AllFields(dialect) => {
                 let mut fields = Vec::new();
                 document.load_all(*dialect, &mut |name, value| {
@@ -83,6 +82,7 @@ impl Fetch {
 pub(super) enum Input {
     Null,
     Key,
+    Provenance,
     Score,
     Distance(usize),
     Terms,
@@ -111,6 +111,7 @@ pub(super) fn inputs(plan: &Plan, schema: &Schema, dialect: u8, operand_dialect:
     let input = |(column, source): (usize, &Source)| match source {
         Source::Computed | Source::Fused(_) => Input::Null,
         Source::Key => Input::Key,
+        Source::Provenance => Input::Provenance,
         Source::Score => Input::Score,
         Source::Distance(position) => Input::Distance(*position),
         Source::Explanation => Input::Explanation,
@@ -168,6 +169,7 @@ impl Input {
         match self {
             Input::Null => Value::Null,
             Input::Key => Value::text(found.key),
+            Input::Provenance => Provenance::encode(found, index),
             Input::Score => Value::Number(found.score),
             Input::Distance(position) => {
                 let distance = found.distances.get(*position).copied().flatten();

@@ -76,6 +76,12 @@ impl Cursors {
         cursor.filter(|cursor| cursor.expires_ms > now_ms)
     }
 
+    /// Frees a cursor, if it exists.
+    pub fn close(&self, id: u64) {
+        let cursor = self.idle().remove(&id);
+        drop(cursor); // other cores do not wait while the rows are freed
+    }
+
     /// Keeps a cursor that has more rows.
     pub fn put_back(&self, id: u64, mut cursor: Cursor, now_ms: i64) {
         cursor.expires_ms = now_ms.saturating_add_unsigned(cursor.max_idle_ms);

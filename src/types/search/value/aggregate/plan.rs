@@ -20,6 +20,8 @@ pub enum Source {
     Computed,
     /// The document's key.
     Key,
+    /// Its key and revision, with which a cursor loads the deferred columns.
+    Provenance,
     /// Its score.
     Score,
     /// One of the vector distances that the query yields.
@@ -205,7 +207,10 @@ impl Plan {
     }
 
     /// Leaves the fields that no step uses to the caller, who loads them for the final rows. Returns their columns. If there
-    /// are any, each row ends with its key.
+    /// are any, each row ends with a [`Source::Provenance`].
+    ///
+    /// The caller has to build a row again if its document changes. So a plan defers nothing if it has a value that only the search
+    /// for matches can give, such as a score or the distance of a KNN query.
     pub fn defer_loading(&mut self) -> Vec<usize> {
         let is_late = |column: &Column| {
             !column.is_used
@@ -217,12 +222,18 @@ impl Plan {
         let late: Vec<_> = (0..self.inputs.len())
             .filter(|it| is_late(&self.inputs[*it]))
             .collect();
-        if late.is_empty() || self.is_grouped() {
+        let needs_search = self.sources().any(|source| {
+            matches!(
+                source,
+                Source::Score | Source::Distance(_) | Source::MatchedTerms
+            )
+        });
+        if late.is_empty() || self.is_grouped() || needs_search {
             return Vec::new();
         }
         self.inputs.push(Column {
-            name: KEY.into(),
-            source: Source::Key,
+            name: Box::default(),
+            source: Source::Provenance,
             is_used: false,
         });
         late

@@ -300,6 +300,16 @@ impl Plan {
         assert!(passes, "no filter precedes a leading sort");
         Ok(())
     }
+
+    /// Runs every APPLY and FILTER of a plan without GROUPBY on the input columns of one document. False if a filter rejects it.
+    pub fn repeat_steps(&self, values: &mut Vec<Value>) -> Result<bool, ErrorReply> {
+        for segment in &self.segments {
+            if !run_steps(&segment.steps, values)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 fn charge_row(total: &mut usize, bytes: usize) -> Result<(), ErrorReply> {

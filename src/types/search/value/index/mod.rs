@@ -72,6 +72,22 @@ pub struct Revision {
 
 wire_struct!(Revision { index, version });
 
+impl Revision {
+    /// A form of fixed length.
+    pub fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.index) << 64 | u128::from(self.version)).to_le_bytes()
+    }
+
+    /// The inverse of [`Revision::to_bytes`].
+    pub fn from_bytes(bytes: [u8; 16]) -> Revision {
+        let number = u128::from_le_bytes(bytes);
+        Revision {
+            index: (number >> 64) as u64,
+            version: number as u64,
+        }
+    }
+}
+
 impl Index {
     /// An empty index for a schema that has passed [`Schema::validate`].
     pub fn new(schema: Arc<Schema>) -> Index {
