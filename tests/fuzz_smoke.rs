@@ -468,6 +468,7 @@ fn search_queries() {
         &[
             b"@t:(red|sho*) -%shoo% ~\"red shoes\" w'r?d*'",
             b"(red $p)=>{$slop: 1; $inorder: true; $weight: 2}\0shoes",
+            b"@t:$p -@t:(the|r*) (\"the red\" | @t:a shoe)\0the",
             b"@g:{a\\ b | *ab* | 'c'} | ismissing(@g)",
             b"@n:[(-inf $p] @n!=2 @l:[1 2 3e3 km]\x001e3",
             b"@s:[WITHIN $p]\0POLYGON((0 0,9 0,0 9),(1 1,2 1,1 2))",

@@ -7,7 +7,7 @@ use slotwise_foundation::structures::entry::Payload;
 use slotwise_store::keyspace::Downcast as _;
 use slotwise_store::persistence::rdb::{self, Content};
 
-/// A search query is refused, or gives the same results with and without yielding.
+/// A search query is refused, or gives the same results with and without yielding, each of which passes a recheck.
 pub fn search_query(data: &[u8]) {
     use slotwise_search::{self as search, Order, Query, QueryOptions, Search, Selection};
     let index = SearchDocument::index();
@@ -39,7 +39,14 @@ pub fn search_query(data: &[u8]) {
             while !survey.step(&index, budget) {}
             let mut search = Search::new(query.clone(), Arc::new(survey.finish()), selection);
             while !search.step(&index, &SearchDocument(b""), budget, &mut |_| ()) {}
-            format!("{:?}", search.finish().hits)
+            let hits = search.finish().hits;
+            for (hit, ()) in &hits {
+                assert_eq!(
+                    query.matches(&index, &SearchDocument(b""), hit.id),
+                    Ok(true)
+                );
+            }
+            format!("{hits:?}")
         });
         assert_eq!(whole, stepped);
     }
@@ -86,7 +93,7 @@ impl SearchDocument<'_> {
         let mut index = slotwise_search::Index::new(Arc::new(schema));
         for key in [
             "red shoes;ab,c;1;1,2;POINT(1 1);ab",
-            "shoe é red;c;-2;3,4;POLYGON((0 0,3 0,0 3));cd",
+            "shoe é the red;c;-2;3,4;POLYGON((0 0,3 0,0 3));cd",
             "red",
         ] {
             index

@@ -14,6 +14,8 @@ use crate::{Error, Index, Query};
 
 /// The most terms of all negated patterns. Each step of a scan binds them to the index again, which takes about a millisecond.
 const TERMS_MAX: usize = 10_000;
+/// The most bytes of those terms.
+const BYTES_MAX: usize = 4 << 20;
 
 /// See the module documentation.
 #[derive(Default)]
@@ -52,12 +54,13 @@ impl Exclusions {
             return true;
         };
         self.exact_version.get_or_insert(index.version);
-        if !survey.step(index, budget) {
+        let is_done = survey.step(index, budget);
+        if !is_done && survey.bytes() <= BYTES_MAX {
             self.survey = Some(survey);
             return false;
         }
         let negated = survey.finish();
-        if negated.is_truncated() {
+        if !is_done || negated.is_truncated() {
             // Every document is newer than this.
             self.exact_version = Some(0);
         }

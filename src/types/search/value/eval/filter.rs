@@ -149,12 +149,20 @@ impl Operator<'_> {
 
 /// Whether a document's text has the phrase, and the cost of reading it.
 fn has_phrase(context: &Context<'_>, id: DocId, phrase: &LiteralPhrase) -> (bool, usize) {
-    let index = context.index;
+    let Context {
+        index,
+        position_work,
+        ..
+    } = *context;
+    if position_work.is_exceeded() {
+        return (false, READ_COST);
+    }
     let (mut is_found, mut cost) = (false, 0);
     let key = index.documents.keys.name(id);
     context.source.with_document(key, &mut |document| {
         (is_found, cost) = phrase.is_in(document, index.schema());
     });
+    position_work.charge_reading(cost);
     (is_found, READ_COST + cost)
 }
 

@@ -47,7 +47,8 @@ impl PositionWork {
         self.longest.set(0);
     }
 
-    fn is_exceeded(&self) -> bool {
+    /// If so, no further work may be done.
+    pub fn is_exceeded(&self) -> bool {
         self.is_exceeded.get()
     }
 
@@ -59,6 +60,13 @@ impl PositionWork {
             ));
         }
         Ok(())
+    }
+
+    /// Counts the cost of having read one document's text for a phrase. The longest text may be read a few times in any case.
+    pub fn charge_reading(&self, cost: usize) {
+        self.longest
+            .set(self.longest.get().max(cost / OCCURRENCE_COST));
+        self.charge(cost);
     }
 
     /// False if the work must not be done.

@@ -229,11 +229,21 @@ fn conditions_on_random_names_agree_with_a_model() {
 
 #[test]
 fn a_negated_pattern_excludes_all_its_terms_on_both_sides_of_each_limit() {
-    // Each of the two shards expands up to 10,000 negated terms, and tests its documents one by one beyond that.
-    for count in [300, 20_000, 20_002, 30_000] {
+    // Each of the two shards expands up to 10,000 negated terms or 4 MB, and tests its documents one by one beyond that.
+    for (count, length) in [
+        (300, 0),
+        (20_000, 0),
+        (20_002, 0),
+        (30_000, 0),
+        (600, 20_000),
+    ] {
+        let padding = "x".repeat(length);
         let mut corpus = Corpus::new(schema(), 2);
         for key in 0..count + 20 {
-            let word = format!("{}{key}", if key < count { "secret" } else { "open" });
+            let word = format!(
+                "{}{key}{padding}",
+                if key < count { "secret" } else { "open" }
+            );
             corpus.set(key, Some(Record::new(&[(BODY, &word), (TAG, &word)])));
         }
         corpus.budget = 400_000;
@@ -248,6 +258,24 @@ fn a_negated_pattern_excludes_all_its_terms_on_both_sides_of_each_limit() {
             let found = corpus.search(text, top(Order::Key, 30));
             assert_eq!((found.total, keys(&found)), (20, open.clone()), "{text}");
         }
+    }
+}
+
+#[test]
+fn a_long_text_is_read_for_a_few_stop_words_but_not_for_many() {
+    let corpus = Corpus::of(
+        schema(),
+        BODY,
+        &[&format!("{} the end", "x ".repeat(500_000))],
+    );
+    for (clauses, is_ok) in [(4, true), (1000, false)] {
+        let query = corpus
+            .parse(&format!("end {}", "'the' ".repeat(clauses)))
+            .unwrap();
+        let mut search = Search::new(query.clone(), corpus.survey(&query), top(Order::Key, 1));
+        while !search.step(&corpus.shards[0], &corpus, 400_000, &mut |_| ()) {}
+        assert_eq!(search.check().is_ok(), is_ok);
+        assert_eq!(search.finish().total, u64::from(is_ok));
     }
 }
 
