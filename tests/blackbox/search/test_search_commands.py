@@ -51,7 +51,7 @@ def test_a_decimal_number_or_a_parameter_is_one_term(client):
         assert found("1.2", "DIALECT", dialect) == found("@t:1.2.", "DIALECT", dialect) == [b"escaped", b"plain"]
         assert found("version 1.2", "SLOP", 0, "INORDER", "DIALECT", dialect) == [b"plain"]
     assert found("-1.2", "DIALECT", 2) == [b"negative"]
-    assert found("$p", "PARAMS", 2, "p", "1.2", "DIALECT", 2) == [b"escaped", b"plain"]
+    assert found("$p", "PARAMS", 2, "p", "1.2", "DIALECT", 2) == [b"escaped"]
     assert found("$p 1.2e+3", "PARAMS", 2, "p", "me@home", "DIALECT", 2) == [b"mail"]
 
 

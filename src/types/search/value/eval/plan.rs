@@ -10,7 +10,7 @@ use crate::index::field::Store;
 use crate::index::numeric::{NumericIndex, encode};
 use crate::index::postings::{Postings, Reader};
 use crate::index::text::FieldMask;
-use crate::query::{Kind, Node};
+use crate::query::{Kind, Lookup, Node};
 use crate::shape::{Relation, Shape};
 use crate::text::{Derived, LiteralPhrase, Pattern};
 use crate::{DocId, Index, Query, Source};
@@ -189,6 +189,14 @@ impl<'a> Planner<'a> {
         let estimates = children.iter().map(|child| child.global_estimate);
         match kind {
             Kind::Nothing => 0,
+            // Only this shard's terms are known for such a pattern.
+            Kind::Word { lookups, .. } | Kind::Tags { lookups, .. }
+                if query.lookups[lookups.clone()]
+                    .iter()
+                    .any(Lookup::is_negated_pattern) =>
+            {
+                statistics.documents
+            }
             Kind::Word { lookups, .. } | Kind::Tags { lookups, .. } => {
                 let terms = lookups.clone().flat_map(|it| statistics.terms(query, it));
                 terms

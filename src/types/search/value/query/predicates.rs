@@ -22,13 +22,13 @@ const HIGHEST: Bound = Bound {
 };
 
 impl Parser<'_> {
-    /// Parses a field's name. An unknown field is an error, except in dialect 1, where it matches nothing.
+    /// Parses a field's name. An unknown field is an error, except outside a negation in dialect 1, where it matches nothing.
     fn field(&mut self) -> Result<Option<usize>, Error> {
         self.input.peek();
         let start = self.input;
         self.input.accept("@");
         match self.schema.field(&unescape(self.input.word()?)) {
-            None if !self.is_dialect_1() => Err(start.error("Unknown field")),
+            None if !self.is_dialect_1() || self.is_negated => Err(start.error("Unknown field")),
             field => Ok(field),
         }
     }

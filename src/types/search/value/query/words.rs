@@ -122,11 +122,17 @@ impl Parser<'_> {
         if self.has_no_separators(value) {
             return self.phrase(value, false);
         }
+        let mut alternatives = Vec::new();
         // No word has a control character, but the derived terms of the index begin with one.
-        if value.iter().any(u8::is_ascii_control) {
-            return Ok(Node::leaf(Kind::Nothing));
+        if !value.iter().any(u8::is_ascii_control) {
+            alternatives.push(self.word(Pattern::Exact, &unescape(value), true));
         }
-        Ok(self.word(Pattern::Exact, &unescape(value), true))
+        // An exclusion must also hold for a document that has the value without escapes, and so as several words.
+        if self.is_negated {
+            self.count_clause()?;
+            alternatives.push(self.phrase(value, false)?);
+        }
+        Ok(Node::group(Kind::Or, alternatives))
     }
 
     fn has_no_separators(&self, text: &[u8]) -> bool {

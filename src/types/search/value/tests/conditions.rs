@@ -1,7 +1,7 @@
 //! A condition never vanishes from a query, whatever stop words or punctuation it has.
 
 use super::*;
-use crate::Language;
+use crate::{Language, Scorer};
 use slotwise_foundation::base::random::Random;
 
 /// The owner of each document is its BODY. All have the title `report` and the number 1.
@@ -78,6 +78,8 @@ fn stop_words_narrow_and_exclude_the_matches_of_other_clauses() {
         ("@body:(-will)", "01245"),
         (r#"-@body:"it-ops""#, "01235"),
     ]);
+    corpus.bind("name", "it-ops");
+    corpus.expect(&[("-@body:$name", "0135")]);
     corpus.options.no_stop_words = true;
     corpus.expect(&[("-@body:will", "01245"), ("report -will", "01245")]);
 }
@@ -120,11 +122,12 @@ fn an_exclusion_that_cannot_be_tested_is_an_error() {
     unindexed.fields[BODY].options.no_index = true;
     let mut corpus = Corpus::of(unindexed, TITLE, &["x"]);
     corpus.options.dialect = 1;
-    corpus.expect(&[("@tag:{x}", ""), ("@title:{x}", ""), ("-@unknown:{x}", "0")]);
+    corpus.expect(&[("@tag:{x}", ""), ("@title:{x}", ""), ("@unknown:{x}", "")]);
     for (text, reason) in [
         ("-@tag:{x}", "`tag`, because it has the option NOINDEX"),
         ("-@body:x", "`body`, because it has the option NOINDEX"),
         ("-@title:{x}", "`title`, because it is a TEXT field"),
+        ("-@unknown:{x}", "Unknown field at offset 1 near unknown"),
         ("-@n:x", "`n`, because it is a NUMERIC field"),
     ] {
         let error = corpus.parse(text).unwrap_err();
@@ -215,6 +218,11 @@ fn conditions_on_random_names_agree_with_a_model() {
             2 => (format!("-{condition} @n:[0 5]"), false, true),
             _ => (format!("@n:[0 5] -(-{condition})"), is_searchable, false),
         };
+        // A negated parameter also excludes its words in sequence.
+        let wanted = match finds_others && condition.contains('$') {
+            true => words_of(&name),
+            false => wanted,
+        };
         let is_match = |key: &usize| match has_words(&owners[*key], &wanted) {
             true => finds_owners,
             false => finds_others,
@@ -259,6 +267,20 @@ fn a_negated_pattern_excludes_all_its_terms_on_both_sides_of_each_limit() {
             assert_eq!((found.total, keys(&found)), (20, open.clone()), "{text}");
         }
     }
+}
+
+#[test]
+fn a_negated_pattern_gives_the_same_scores_on_a_shard_that_lacks_its_terms() {
+    let [whole, sharded] = [1, 2].map(|shards| {
+        let mut corpus = Corpus::new(schema(), shards);
+        corpus.options.scorer = Scorer::TfIdf;
+        corpus.set(0, Some(Record::new(&[(BODY, "cat x x x cats")])));
+        corpus.set(1, Some(Record::new(&[(BODY, "hat")])));
+        corpus.search("cats -ha*", top(Order::Score, 1)).hits[0]
+            .0
+            .score
+    });
+    assert_eq!(whole, sharded);
 }
 
 #[test]
