@@ -2,14 +2,14 @@
 //!
 //! The phrase and the text are both written as their words with a separator around each, which makes the test a substring search.
 
-use super::{Synonyms, Tokenizer};
+use super::{Synonyms, Tokenizer, fold, is_word_byte};
 use crate::index::text::{FieldMask, each_value};
 use crate::{Document, Language, Schema};
 
 /// No word contains a control character.
 const SEPARATOR: u8 = 0;
 /// The estimated nanoseconds to split one byte of text into words.
-const BYTE_COST: usize = 6;
+const BYTE_COST: usize = 3;
 
 /// A sequence of words that one value of a document must contain, stop words included.
 #[derive(Debug)]
@@ -60,6 +60,39 @@ impl LiteralPhrase {
 }
 
 fn separated_words(text: &[u8], language: Language, synonyms: &Synonyms) -> Vec<u8> {
+    if language.is_chinese() || text.contains(&b'\\') {
+        separated_tokens(text, language, synonyms)
+    } else {
+        separated_plain_words(text)
+    }
+}
+
+/// For text in which each byte alone tells whether it belongs to a word. Without a branch for each word, this is several times
+/// faster than the tokenizer.
+fn separated_plain_words(text: &[u8]) -> Vec<u8> {
+    let mut marked = fold(text);
+    for byte in &mut marked {
+        *byte = if is_word_byte(*byte) {
+            *byte
+        } else {
+            SEPARATOR
+        };
+    }
+    marked.push(SEPARATOR);
+    let mut words = vec![SEPARATOR; marked.len() + 1];
+    let mut length = 1;
+    let mut previous = SEPARATOR;
+    for byte in marked {
+        words[length] = byte;
+        // A separator that follows another is overwritten.
+        length += usize::from((byte != SEPARATOR) | (previous != SEPARATOR));
+        previous = byte;
+    }
+    words.truncate(length);
+    words
+}
+
+fn separated_tokens(text: &[u8], language: Language, synonyms: &Synonyms) -> Vec<u8> {
     let mut words = Vec::with_capacity(text.len() + 2);
     words.push(SEPARATOR);
     let mut tokenizer = Tokenizer::new(text, language, synonyms);
@@ -68,4 +101,30 @@ fn separated_words(text: &[u8], language: Language, synonyms: &Synonyms) -> Vec<
         words.push(SEPARATOR);
     }
     words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use slotwise_foundation::base::random::Random;
+
+    #[test]
+    fn plain_text_is_split_as_the_tokenizer_splits_it() {
+        let schema = Schema::new(b"index");
+        let random = &mut Random::new(1);
+        for _ in 0..20_000 {
+            let mut text = Vec::new();
+            for _ in 0..random.below(8) {
+                match random.below(4) {
+                    0 => text.extend(
+                        ["Ä", "İ", "ς", "\u{212a}", "程"][random.below(5) as usize].bytes(),
+                    ),
+                    _ => text.push(random.below(256) as u8),
+                }
+            }
+            let [found, expected] = [separated_words, separated_tokens]
+                .map(|split| split(&text, schema.language, &schema.synonyms));
+            assert_eq!(found, expected, "{text:?}");
+        }
+    }
 }
