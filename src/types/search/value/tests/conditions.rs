@@ -284,6 +284,16 @@ fn a_negated_pattern_gives_the_same_scores_on_a_shard_that_lacks_its_terms() {
 }
 
 #[test]
+fn statistics_do_not_fit_a_query_with_other_terms() {
+    let mut corpus = owned_by(&OWNERS);
+    corpus.bind("user", "ann-ops");
+    let as_word = corpus.parse("@body:$user rep*").unwrap();
+    let as_phrase = corpus.parse("@body:'ann-ops' rep*").unwrap();
+    assert!(corpus.survey(&as_word).fit(&as_word));
+    assert!(!corpus.survey(&as_phrase).fit(&as_word));
+}
+
+#[test]
 fn a_long_text_is_read_for_a_few_stop_words_but_not_for_many() {
     let corpus = Corpus::of(
         schema(),
