@@ -389,8 +389,12 @@ def test_an_index_covers_more_than_memory_and_reports_unreadable_documents(serve
     wait_until(lambda: used(client) <= LIMIT, 30, "memory to be within maxmemory")
     query = ("FT.SEARCH", "index", "@n:[7 7]", "RETURN", 1, "body")
     assert client.must(*query) == [1, b"k7", [b"body", noise(7)]]
+    _, cursor = client.must("FT.AGGREGATE", "index", "*", "LOAD", 1, "body", "WITHCURSOR", "COUNT", 1, "TIMEOUT", 0)
     os.truncate(tier_file(server), 0)
     assert client.call("FT.SEARCH", "index", "*", "LIMIT", 0, KEYS // 2, "TIMEOUT", 0).startswith(b"IOERR")
+    # The page is lost, so the cursor must not continue after it.
+    assert client.call("FT.CURSOR", "READ", "index", cursor, "COUNT", KEYS // 4).startswith(b"IOERR")
+    assert b"Cursor not found" in client.call("FT.CURSOR", "READ", "index", cursor)
 
 
 def test_a_cold_key_of_20_bytes_takes_at_most_72(servers):

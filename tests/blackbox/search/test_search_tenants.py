@@ -7,7 +7,8 @@ from random import Random
 import pytest
 from process_kit import repeating
 from replication_kit import DEBUG
-from search_kit import SMALL_KEYS_MAX, entries, error, run, vector
+from search_kit import SMALL_KEYS_MAX, entries, error, info, run, vector
+from support import wait_until
 
 SCHEMA = {
     "owner": "TEXT NOSTEM",
@@ -115,6 +116,22 @@ def test_no_command_drops_a_condition_of_stop_words_or_punctuation(client):
                 assert [entries(row)["__key"] for row in rows] == expected, (sides, owner)
     sides = ("SEARCH", "nobody", "VSIM", "@place", "$here", "RANGE", 2, "RADIUS", 999, "FILTER", "will")
     assert entries(client.must("FT.HYBRID", "idx", *sides, *PARAMETERS))["results"] == []
+
+
+@pytest.mark.shards(1)
+def test_a_negated_vector_range_excludes_the_vectors_that_a_graph_search_misses(client, seed):
+    """The graph is so sparse that its searches miss many vectors."""
+    random = Random(seed)
+    points = [[random.randrange(100) for _ in range(8)] for _ in range(5000)]
+    run(client, "FT.CREATE idx SCHEMA v VECTOR HNSW 12 TYPE FLOAT32 DIM 8 DISTANCE_METRIC L2 M 2 EF_CONSTRUCTION 4 EF_RUNTIME 1")
+    client.pipeline([("HSET", number, "v", vector(*point)) for number, point in enumerate(points)])
+    wait_until(lambda: (info(client)["num_docs"], info(client)["vectors_unlinked"]) == (len(points), 0), 30, "the graph")
+    radius = 3000
+    for center in random.sample(points, 10):
+        distances = [sum((own - other) ** 2 for own, other in zip(point, center)) for point in points]
+        options = ("NOCONTENT", "LIMIT", 0, len(points), "PARAMS", 2, "center", vector(*center), "DIALECT", 2)
+        _, *keys = client.must("FT.SEARCH", "idx", f"-@v:[VECTOR_RANGE {radius} $center]", *options)
+        assert set(map(int, keys)) == {number for number, distance in enumerate(distances) if distance > radius}
 
 
 @pytest.mark.shards(1, 4)

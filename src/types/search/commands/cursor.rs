@@ -15,7 +15,7 @@ use super::remainder::Remainder;
 use super::rows::Page;
 use super::{INDEX, command, docs};
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::query::{CursorAccount, Origin, Outcome, Phase, Slice, Task};
+use slotwise_dispatch::query::{CursorAccount, Origin, Outcome, Phase, Slice};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::base::background_drop::BackgroundDrop;
 use slotwise_foundation::base::budget::Budget;
@@ -413,17 +413,14 @@ impl CursorPage {
     fn load_and_write(mut self, definition: Arc<Definition>, late: Arc<LateColumns>) -> Phase {
         let rows = self.rows.iter_mut();
         let provenances = rows.map(|row| row.pop().unwrap_or_default()).collect();
-        let loading = Loading::new(definition.clone(), late, provenances, self.meter.clone());
-        let id = self.next_id;
-        let make = move || {
-            let mut loading = loading.clone();
-            let definition = definition.clone();
-            move |shard: &mut Shard, slice: &Slice| {
-                // These rows have left the cursor, so a client that read on after an error would miss them without knowing.
-                let close_cursor = |_: &ErrorReply| definition.cursors.close(id);
-                loading.run(shard, slice).inspect_err(close_cursor)
-            }
-        };
+        let loading = Loading::new(
+            definition,
+            self.next_id,
+            late,
+            provenances,
+            self.meter.clone(),
+        );
+        let make = move || loading.clone();
         Phase::scatter_locally(make, move |parts, slice, reply| {
             let mut is_loaded = vec![false; self.rows.len()];
             for cell in parts.into_iter().flatten() {

@@ -1,8 +1,8 @@
 //! Loads the fields of a cursor's page that no step has used, so that the cursor need not hold a copy of its documents.
 //!
-//! A key may have got other content since its row was built, and that content may belong to another user. So each row carries
-//! the revision of its document, and only that revision completes it. A document that has changed is tested against the query
-//! again, and its whole row is built anew. Dropping it instead would make an export lose the documents that are written often.
+//! A key may have been overwritten since its row was built, and the new content may belong to another user. So each row carries
+//! the revision of its document, and fields are added only from that revision. A document that has changed is tested against the
+//! query again, and its whole row is rebuilt. Dropping the row would make an export lose the documents that are written often.
 
 use std::sync::Arc;
 
@@ -71,6 +71,8 @@ pub(super) struct Cell {
 #[derive(Clone)]
 pub(super) struct Loading {
     definition: Arc<Definition>,
+    /// Zero for the last page, which has already ended its cursor.
+    cursor_id: u64,
     late: Arc<LateColumns>,
     /// The [`Provenance`] of each row.
     provenances: Arc<[Value]>,
@@ -84,12 +86,14 @@ pub(super) struct Loading {
 impl Loading {
     pub fn new(
         definition: Arc<Definition>,
+        cursor_id: u64,
         late: Arc<LateColumns>,
         provenances: Arc<[Value]>,
         meter: Meter,
     ) -> Loading {
         Loading {
             definition,
+            cursor_id,
             late,
             provenances,
             next: 0,
@@ -100,7 +104,7 @@ impl Loading {
     }
 
     /// Loads one row, unless its document is gone or no longer matches.
-    fn load(
+    fn load_row(
         &mut self,
         row: usize,
         provenance: &Provenance<'_>,
@@ -145,7 +149,7 @@ impl Loading {
             }
             return Ok(());
         }
-        // The page's rows have given up their last column, which is the provenance.
+        // The last input is the provenance, which the caller has removed from the rows.
         let columns = 0..late.inputs.len() - 1;
         let mut values = columns.map(read).collect::<Result<Vec<_>, _>>()?;
         self.bytes -= total_bytes(&values);
@@ -157,12 +161,13 @@ impl Loading {
         }
         self.meter.hold(self.bytes)
     }
-}
 
-impl Task for Loading {
-    type Output = Vec<Cell>;
-
-    fn run(&mut self, shard: &mut Shard, slice: &Slice) -> Result<Option<Vec<Cell>>, ErrorReply> {
+    /// Loads this shard's rows until the slice is over. Returns their values after the last row.
+    fn load_rows(
+        &mut self,
+        shard: &mut Shard,
+        slice: &Slice,
+    ) -> Result<Option<Vec<Cell>>, ErrorReply> {
         require_whole_slots(shard, self.definition.slot, &Caller::default())
             .map_err(|_| ErrorReply::CURSOR_SLOTS_MOVED)?;
         if !refresh(shard, &self.definition, slice)? {
@@ -178,12 +183,29 @@ impl Task for Loading {
                 && documents.shows(provenance.key)
             {
                 self.meter.begin_step(slice);
-                self.load(row, &provenance, &local.index, documents, slice)?;
+                self.load_row(row, &provenance, &local.index, documents, slice)?;
+                // A document that the disk tier cannot read looks like a deleted one.
+                if let Some(error) = shard.keyspace.read_error.take() {
+                    return Err(error);
+                }
                 if slice.is_over() {
                     return Ok(None);
                 }
             }
         }
         Ok(Some(std::mem::take(&mut self.loaded)))
+    }
+}
+
+impl Task for Loading {
+    type Output = Vec<Cell>;
+
+    /// An error ends the cursor. The page has already left it, so a client that continued would miss these rows without knowing.
+    fn run(&mut self, shard: &mut Shard, slice: &Slice) -> Result<Option<Vec<Cell>>, ErrorReply> {
+        let outcome = self.load_rows(shard, slice);
+        if outcome.is_err() {
+            self.definition.cursors.close(self.cursor_id);
+        }
+        outcome
     }
 }

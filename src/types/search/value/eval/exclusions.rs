@@ -10,7 +10,7 @@ use super::plan::Context;
 use super::recheck::retain_matches;
 use super::window::{Bitmap, Window};
 use super::{Statistics, Survey};
-use crate::{Error, Index, Query};
+use crate::{Index, Query};
 
 /// The most terms of all negated patterns. Each step of a scan binds them to the index again, which takes about a millisecond.
 const TERMS_MAX: usize = 10_000;
@@ -18,14 +18,12 @@ const TERMS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 4 << 20;
 
 /// See the module documentation.
-#[derive(Default)]
 pub struct Exclusions {
     /// Expands the negated patterns, until it is done.
     survey: Option<Box<Survey>>,
     /// The expansions and vector searches are exact for the documents up to this version of the index. `None` before the first
     /// step, and if the query needs no recheck.
     exact_version: Option<u64>,
-    error: Option<Error>,
 }
 
 impl Exclusions {
@@ -38,7 +36,7 @@ impl Exclusions {
         let survey = || Box::new(Survey::of_negated_patterns(query.clone(), TERMS_MAX));
         Exclusions {
             survey: are_needed.then(survey),
-            ..Exclusions::default()
+            exact_version: None,
         }
     }
 
@@ -61,7 +59,7 @@ impl Exclusions {
         }
         let negated = survey.finish();
         if !is_done || negated.is_truncated() {
-            // Every document is newer than this.
+            // Every document is newer than version 0, so every match gets a recheck.
             self.exact_version = Some(0);
         }
         *statistics = Arc::new(statistics.with_negated_patterns(query, negated));
@@ -85,17 +83,8 @@ impl Exclusions {
             return;
         }
         matches.combine(&doubtful, |matched, doubtful| matched & !doubtful);
-        match retain_matches(context, window, &mut doubtful) {
-            Ok(()) => matches.combine(&doubtful, |certain, confirmed| certain | confirmed),
-            Err(error) => {
-                self.error = Some(error);
-            }
-        }
+        retain_matches(context, window, &mut doubtful);
+        matches.combine(&doubtful, |certain, confirmed| certain | confirmed);
         matches.truncate(window.end - window.base);
-    }
-
-    /// Fails if a document was too costly to test. The matches are then incomplete.
-    pub fn check(&self) -> Result<(), Error> {
-        self.error.clone().map_or(Ok(()), Err)
     }
 }

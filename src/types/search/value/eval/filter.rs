@@ -157,12 +157,13 @@ fn has_phrase(context: &Context<'_>, id: DocId, phrase: &LiteralPhrase) -> (bool
     if position_work.is_exceeded() {
         return (false, READ_COST);
     }
-    let (mut is_found, mut cost) = (false, 0);
+    let mut is_found = false;
+    let mut cost = 0;
     let key = index.documents.keys.name(id);
     context.source.with_document(key, &mut |document| {
         (is_found, cost) = phrase.is_in(document, index.schema());
     });
-    position_work.charge_reading(cost);
+    position_work.charge_pass(cost);
     (is_found, READ_COST + cost)
 }
 

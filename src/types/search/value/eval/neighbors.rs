@@ -91,7 +91,7 @@ impl Neighbors {
         Neighbors {
             clause,
             list: ids.map(neighbor).collect(),
-            // Every document is newer than this.
+            // Every document is newer than version 0, so `current_distance` never uses the stored distance.
             version: 0,
         }
     }

@@ -189,7 +189,7 @@ impl<'a> Planner<'a> {
         let estimates = children.iter().map(|child| child.global_estimate);
         match kind {
             Kind::Nothing => 0,
-            // Only this shard's terms are known for such a pattern.
+            // Each shard expands a negated pattern for itself, and this estimate must be the same on all shards.
             Kind::Word { lookups, .. } | Kind::Tags { lookups, .. }
                 if query.lookups[lookups.clone()]
                     .iter()

@@ -31,7 +31,7 @@ const PAIR_FILTER_COST: usize = 20;
 /// The capacity that a clause keeps between windows.
 const KEPT_OCCURRENCES_MAX: usize = 256;
 
-/// Limits the time and memory that all clauses spend on the positions of one window.
+/// Limits the time and memory that all clauses spend within the documents of one window: on positions, text and terms.
 ///
 /// Evaluation cannot yield within a document, whose cost is the product of a word's repetitions in it and in the query.
 #[derive(Default)]
@@ -56,14 +56,14 @@ impl PositionWork {
     pub fn check(&self) -> Result<(), Error> {
         if self.is_exceeded() {
             return Err(Error::limit(
-                "Too many word positions to compare in one document; repeat fewer words in the query",
+                "Too many word positions or terms to compare in one document; use fewer words and patterns in the query",
             ));
         }
         Ok(())
     }
 
-    /// Counts the cost of having read one document's text for a phrase. The longest text may be read a few times in any case.
-    pub fn charge_reading(&self, cost: usize) {
+    /// Counts one pass over the text or the terms of a document. Even the longest document gets four such passes.
+    pub fn charge_pass(&self, cost: usize) {
         self.longest
             .set(self.longest.get().max(cost / OCCURRENCE_COST));
         self.charge(cost);

@@ -1,8 +1,8 @@
 //! Tests single documents against a query, as they are now.
 //!
 //! A scan expands its patterns and runs its vector searches once, so it knows nothing of the terms and vectors that are written
-//! later, nor of the terms beyond the limit of a pattern. A recheck derives both from the documents in question instead. A scan
-//! needs that where a negation would let such a document through, and a cursor needs it for a document that has changed.
+//! later, nor of the terms beyond the limit of a pattern. A *recheck* takes the terms and vectors from the tested documents
+//! instead. Scans use it for negations (`exclusions.rs`), and cursors for documents that have changed.
 
 use super::neighbors::Neighbors;
 use super::plan::{Context, Planner};
@@ -12,10 +12,6 @@ use super::{LOOKUP_COST, READ_COST, Statistics};
 use crate::index::column::CHUNK;
 use crate::text::{Matcher, Pattern, Verdict};
 use crate::{DocId, Error, Index, Query, Source};
-
-/// The most estimated nanoseconds for the patterns of one document, whose test cannot yield, and what each of its terms adds.
-const PATTERN_WORK_MAX: usize = 64 << 20;
-const PATTERN_WORK_PER_TERM_MAX: usize = 1000;
 
 impl Query {
     /// Whether a document of this index matches. A KNN clause is not tested, because its result depends on the other documents.
@@ -37,30 +33,23 @@ impl Query {
         };
         let mut documents = Bitmap::EMPTY;
         documents.insert_if(id, true);
-        retain_matches(&context, &mut window, &mut documents)?;
+        retain_matches(&context, &mut window, &mut documents);
         context.position_work.check()?;
         Ok(documents.contains(id))
     }
 }
 
-/// Removes the documents that do not match. Like [`Window::retain`], it may end the window early.
-pub fn retain_matches(
-    context: &Context<'_>,
-    window: &mut Window,
-    documents: &mut Bitmap,
-) -> Result<(), Error> {
+/// Removes the documents that do not match. Like [`Window::retain`], it may end the window early. The work counts toward the
+/// limit of [`PositionWork`], which the caller must check.
+pub fn retain_matches(context: &Context<'_>, window: &mut Window, documents: &mut Bitmap) {
     let query = context.query;
     let range_count = query.vectors.len() - usize::from(query.knn().is_some());
     let mut expansion = Expansion::new(query);
-    let mut outcome = Ok(());
+    context.position_work.begin_window();
     window.retain(documents, &mut |id| {
-        let mut cost = LOOKUP_COST + READ_COST * range_count;
-        if outcome.is_ok() {
-            outcome = expansion.add_document(context, id, &mut cost);
-        }
-        (true, cost)
+        let cost = expansion.add_document(context, id);
+        (true, cost + LOOKUP_COST + READ_COST * range_count)
     });
-    outcome?;
     let neighbors: Vec<_> = (0..range_count)
         .map(|clause| Neighbors::unmeasured(clause, documents.ids(window.base)))
         .collect();
@@ -75,7 +64,6 @@ pub fn retain_matches(
     context.position_work.begin_window();
     plan.filter(&context, window, documents);
     *documents = *plan.matches;
-    Ok(())
 }
 
 /// Expands the patterns of a query to the terms of some documents, without a limit.
@@ -97,35 +85,28 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Adds the work that it does to `cost`.
-    fn add_document(
-        &mut self,
-        context: &Context<'_>,
-        id: DocId,
-        cost: &mut usize,
-    ) -> Result<(), Error> {
-        let Context { index, query, .. } = *context;
+    /// Adds the matching terms of one document, and returns the cost.
+    fn add_document(&mut self, context: &Context<'_>, id: DocId) -> usize {
         let mut terms_by_field = hashbrown::HashMap::new();
-        let mut cost_max = PATTERN_WORK_MAX;
+        let mut total_cost = 0;
         for (number, matcher) in &mut self.matchers {
-            let tag_field = query.lookups[*number].tag_field;
-            let terms = terms_by_field.entry(tag_field).or_insert_with(|| {
-                let terms = index.terms_of(id, tag_field);
-                cost_max += PATTERN_WORK_PER_TERM_MAX * terms.len();
-                terms
-            });
+            if context.position_work.is_exceeded() {
+                break;
+            }
+            let tag_field = context.query.lookups[*number].tag_field;
+            let terms = terms_by_field
+                .entry(tag_field)
+                .or_insert_with(|| context.index.terms_of(id, tag_field));
+            let mut cost = 0;
             for term in terms {
-                *cost += matcher.cost(term);
-                if *cost > cost_max {
-                    return Err(Error::limit(
-                        "Too many terms to compare in one document; use fewer patterns in the query",
-                    ));
-                }
+                cost += matcher.cost(term);
                 if matcher.test(term) == Verdict::Match {
                     self.statistics.add_expansion(*number, term);
                 }
             }
+            context.position_work.charge_pass(cost);
+            total_cost += cost;
         }
-        Ok(())
+        total_cost
     }
 }

@@ -119,8 +119,7 @@ impl Scan {
 
     /// Fails if a step has met a document that is too costly to evaluate. The matches are then invalid.
     pub fn check(&self) -> Result<(), Error> {
-        self.position_work.check()?;
-        self.exclusions.check()
+        self.position_work.check()
     }
 
     /// Begins again with all documents.

@@ -166,7 +166,8 @@ impl Survey {
         }
     }
 
-    /// Starts a survey that expands only the negated patterns. Together they get `terms_max` terms, or each the query's limit.
+    /// Starts a survey that expands only the negated patterns. They share `terms_max` terms equally, but none gets fewer
+    /// than another pattern would.
     pub(super) fn of_negated_patterns(query: Arc<Query>, terms_max: usize) -> Survey {
         let lookups = query.lookups.iter();
         let pattern_count = lookups.filter(|lookup| lookup.is_negated_pattern()).count();

@@ -73,7 +73,7 @@ pub struct Revision {
 wire_struct!(Revision { index, version });
 
 impl Revision {
-    /// A form of fixed length.
+    /// Encodes it in a fixed number of bytes.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.index) << 64 | u128::from(self.version)).to_le_bytes()
     }
@@ -284,7 +284,7 @@ impl Index {
         }
     }
 
-    /// A document's distinct terms in the same dictionary.
+    /// A document's distinct tags in a TAG field, or its distinct terms in the TEXT fields.
     pub(super) fn terms_of(&self, id: DocId, tag_field: Option<usize>) -> Vec<&[u8]> {
         match tag_field.map(|field| self.store(field)) {
             None => {

@@ -174,7 +174,7 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    /// Such a pattern must not miss a term, so each shard expands it for itself (`eval/exclusions.rs`).
+    /// A negated pattern must not miss a term, so each shard expands it for itself (`eval/exclusions.rs`).
     pub fn is_negated_pattern(&self) -> bool {
         self.is_negated && self.pattern != Pattern::Exact
     }
@@ -356,7 +356,7 @@ impl Query {
         matcher.for_words(!has_trie || matches!(lookup.pattern, Pattern::Fuzzy(_)))
     }
 
-    /// Whether it is plain from its text that no document can match.
+    /// Whether the whole query is one clause that cannot match, such as a stop word.
     pub fn matches_nothing(&self) -> bool {
         matches!(self.root.kind, Kind::Nothing)
     }

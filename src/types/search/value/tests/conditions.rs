@@ -85,7 +85,7 @@ fn stop_words_narrow_and_exclude_the_matches_of_other_clauses() {
 }
 
 #[test]
-fn plain_stop_words_are_ignored_beside_other_clauses() {
+fn unquoted_stop_words_are_ignored_if_other_clauses_remain() {
     let mut corpus = owned_by(&["built-in oven", "the oven"]);
     for dialect in [1, 2] {
         corpus.options.dialect = dialect;
@@ -276,9 +276,9 @@ fn a_negated_pattern_gives_the_same_scores_on_a_shard_that_lacks_its_terms() {
         corpus.options.scorer = Scorer::TfIdf;
         corpus.set(0, Some(Record::new(&[(BODY, "cat x x x cats")])));
         corpus.set(1, Some(Record::new(&[(BODY, "hat")])));
-        corpus.search("cats -ha*", top(Order::Score, 1)).hits[0]
-            .0
-            .score
+        let found = corpus.search("cats -ha*", top(Order::Score, 1));
+        let (best, ()) = &found.hits[0];
+        best.score
     });
     assert_eq!(whole, sharded);
 }
@@ -323,7 +323,10 @@ fn a_document_with_too_many_terms_for_its_patterns_is_an_error() {
     };
     assert_eq!(matches(&"w1* ".repeat(50)), Ok(true));
     let error = matches(&"w1* ".repeat(500)).unwrap_err();
-    assert!(error.message.contains("use fewer patterns"), "{error}");
+    assert!(
+        error.message.contains("use fewer words and patterns"),
+        "{error}"
+    );
 
     // The first pattern exceeds its limit, so the scan has to test the document.
     let text = format!("-@title:w* {}", "-zz* ".repeat(500));

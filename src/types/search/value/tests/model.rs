@@ -328,7 +328,8 @@ fn a_paused_query_finds_each_unchanged_match_once_and_only_current_matches() {
 
 #[test]
 fn the_test_of_a_single_document_agrees_with_a_naive_evaluator() {
-    let (corpus, random) = (corpus(6, 6500, 1), &mut Random::new(6));
+    let corpus = corpus(6, 6500, 1);
+    let random = &mut Random::new(6);
     let index = &corpus.shards[0];
     for _ in 0..200 {
         let (text, oracle) = query(&corpus, random, 3);

@@ -6,7 +6,7 @@ use super::{Synonyms, Tokenizer, fold, is_word_byte};
 use crate::index::text::{FieldMask, each_value};
 use crate::{Document, Language, Schema};
 
-/// No word contains a control character.
+/// Separates words unambiguously, because no word contains a control character.
 const SEPARATOR: u8 = 0;
 /// The estimated nanoseconds to split one byte of text into words.
 const BYTE_COST: usize = 3;
@@ -15,7 +15,8 @@ const BYTE_COST: usize = 3;
 #[derive(Debug)]
 pub struct LiteralPhrase {
     /// The TEXT fields that may contain it.
-    pub fields: FieldMask,
+    fields: FieldMask,
+    /// Its words, with a separator before, between and after them.
     words: Vec<u8>,
 }
 
