@@ -239,7 +239,9 @@ def test_the_setup_of_a_standalone_group(machine):
     machine.run_line("export REDISCLI_AUTH=SECRET")
     for number in (2, 3, 4):
         hosts.start(f"{start} {' '.join(PATIENT)} --port 6379 --group-sentinel-port {ports.free_port()}", number)
-    wait_until(lambda: {"group_state:ok", "group_members_in_sync:3"} <= set(hosts.run(["redis-cli -h 10.0.0.2 INFO group"])[0].split()), 30, "the group")
+    # A member closes its clients when it gets its role, and redis-cli then exits with an error.
+    question = "redis-cli -h 10.0.0.2 INFO group || true"
+    wait_until(lambda: {"group_state:ok", "group_members_in_sync:3"} <= set(hosts.run([question])[0].split()), 30, "the group")
 
 
 def test_the_setup_of_a_lossless_cluster(machine):
