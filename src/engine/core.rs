@@ -14,7 +14,7 @@ use slotwise_shard::maintenance::{Defrag, Expiry};
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::transaction::SharedLinks;
-use slotwise_shard::{Popular, ServerState, Shard};
+use slotwise_shard::{Holder, Popular, ServerState, Shard};
 
 use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;
@@ -390,7 +390,12 @@ impl Core {
             .iter_mut()
             .for_each(|shard| shard.check_indexes());
         self.reclaim_shard();
-        self.aof.sync_at_end(&mut self.cx, &mut self.clients);
+        // Each shard's log is completed by the core at which the shard ends up. Its owner may have stopped without it.
+        let mut stranded = self.transactions.take_lent_shards(&self.cx);
+        stranded.extend(self.cx.links.stop_core());
+        let stranded = self.acquire(stranded);
+        self.aof
+            .sync_at_end(&mut self.cx, &mut self.clients, stranded);
         if self.cx.uses_journal() {
             self.clients.connections.send_dirty(&mut self.cx);
             self.cx.submit_journal();

@@ -40,7 +40,7 @@ use slotwise_store::persistence::aof::log::{
 
 use crate::clients::Clients;
 use crate::cluster::transfer;
-use crate::context::Context;
+use crate::context::{Context, Held};
 use crate::output::disk_gates::{Arrival, DiskWait};
 use crate::output::gate_list::GateList;
 use crate::persistence::reload::end_reload;
@@ -404,10 +404,15 @@ impl Aof {
         }
     }
 
-    /// Syncs everything before the server ends and the last replies are sent.
-    pub(crate) fn sync_at_end(&mut self, cx: &mut Context, clients: &mut Clients) {
+    /// Syncs the logs of `shards` and of those that this core holds, before the server ends and the last replies are sent.
+    pub(crate) fn sync_at_end(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        mut shards: Held,
+    ) {
         cx.clock.read();
-        let mut shards = end_reload(&mut clients.suspended);
+        shards.extend(end_reload(&mut clients.suspended));
         shards.extend(cx.take_home());
         for shard in &mut shards {
             self.sync_log(cx, shard);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use slotwise_dispatch::client::{PlanFn, Reload};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_shard::UnheldShard;
 use slotwise_shard::mesh::{Fragment, Place};
 use slotwise_shard::transaction::{Transaction, Work};
 use slotwise_store::persistence::rdb::Restoring;
@@ -158,6 +159,16 @@ impl Transactions {
     /// The oldest split transaction for whose commit an exclusive one waits with all its shards.
     pub fn awaited_commit(&self, cx: &Context) -> Option<u64> {
         self.complete(cx).map(|one| one.uncommitted()).min()
+    }
+
+    /// When the core stops: gives up the exclusive transactions that it would have run, and takes the shards that they have gathered.
+    pub fn take_lent_shards(&self, cx: &Context) -> Vec<Box<UnheldShard>> {
+        let exclusive = self.under_way.iter().filter(|it| !it.is_split());
+        // A complete transaction that runs anywhere belongs to the core that has completed it.
+        let own = exclusive.filter(|it| it.give_up() || !it.runs_anywhere());
+        own.chain(&cx.gathered)
+            .flat_map(|transaction| transaction.take_shards())
+            .collect()
     }
 
     /// Takes the task for which a transaction was started, if any.

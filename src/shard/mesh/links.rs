@@ -283,6 +283,8 @@ pub struct Links<S, T> {
     pub open_questions: Mutex<usize>,
     /// The stamps for all effects that are forwarded for replicas, in any stream.
     pub stamps: Stamps,
+    /// How many shards' cores have stopped, and pass no shard on any more.
+    stopped_cores: AtomicUsize,
 }
 
 impl<S, T: Sequenced> Links<S, T> {
@@ -306,6 +308,7 @@ impl<S, T: Sequenced> Links<S, T> {
             pushes: PushQueue::default(),
             open_questions: Mutex::new(0),
             stamps: Stamps::default(),
+            stopped_cores: AtomicUsize::new(0),
         }
     }
 
@@ -347,6 +350,15 @@ impl<S, T: Sequenced> Links<S, T> {
     /// The shards' cores.
     pub fn shard_cores(&self) -> &[CoreLink<S, T>] {
         &self.cores
+    }
+
+    /// Counts a shard's core as stopped. The last one gets the shards that were returned after their owners had stopped.
+    pub fn stop_core(&self) -> Vec<Box<S>> {
+        if self.stopped_cores.fetch_add(1, Ordering::SeqCst) + 1 < self.shards() {
+            return Vec::new();
+        }
+        let parked = self.cores.iter().filter_map(|core| core.parking.take());
+        parked.collect()
     }
 
     /// The sequence number of the last split transaction that is in all its queues. A split transaction may run from then on, and

@@ -1,9 +1,11 @@
 """Whatever has failed and in whichever order, writes resume once the disk has room, and a shutdown never loses one silently."""
 
+import contextlib
 import itertools
 import os
 import random
 import resource
+import time
 from pathlib import Path
 
 import programs
@@ -11,6 +13,7 @@ import pytest
 from cluster_kit import key_in
 from persistence_kit import AOF, failing_fsync, files, info, kill, rewritten
 from support import wait_until
+from threshold_kit import clients_on_core
 
 KEYS = [key_in(slot) for slot in range(4)]
 OPTIONS = (*AOF, "--save", "", "--auto-aof-rewrite-percentage", "0")
@@ -100,6 +103,38 @@ def test_a_shutdown_stores_an_acknowledged_write_or_says_that_it_could_not(serve
     assert terminate(server) == (0 if has_room_again else 1)
     assert ("could not be written to the AOF" in server.log_tail()) != has_room_again
     assert server.start().client().must("EXISTS", "earlier", "last") == 1 + has_room_again
+
+
+@pytest.mark.shards(4)
+@pytest.mark.parametrize("key", KEYS[:3])
+@pytest.mark.parametrize("has_room_again", [False, True])
+def test_a_shutdown_retries_the_append_of_a_shard_that_is_lent(servers, key, has_room_again):
+    server = servers.slotwise(*OPTIONS, "--enable-debug-command", "yes").start()
+    client = server.client()
+    assert client.must("DEBUG", "STALL-SHARD", 3, 0) == b"OK"
+    set_full(server, True)
+    client.must("SET", key, large_value())
+    client.send("DEBUG", "STALL-SHARD", 3, 2)
+    time.sleep(0.5)  # The next retry gathers the other shards, and waits for the stalled one.
+    set_full(server, not has_room_again)
+    assert terminate(server) == (0 if has_room_again else 1)
+    assert server.start().client().must("EXISTS", key) == has_room_again
+
+
+@pytest.mark.shards(4)
+def test_a_shutdown_retries_the_append_of_a_shard_that_returns_after_its_core_has_stopped(servers):
+    server = servers.slotwise(*OPTIONS, "--enable-debug-command", "yes", "--move-clients", "no").start()
+    with contextlib.ExitStack() as stack:
+        [client] = clients_on_core(stack, server, 3, 1)
+        set_full(server, True)
+        client.must("SET", KEYS[1], large_value())
+        for request in [("MULTI",), ("EXISTS", KEYS[1]), ("DEBUG", "STALL-SHARD", 3, 2)]:
+            client.must(*request)
+        client.send("EXEC")
+        time.sleep(0.5)  # The last core now sleeps with the second shard.
+        set_full(server, False)
+        assert terminate(server) == 0
+    assert server.start().client().must("EXISTS", KEYS[1]) == 1
 
 
 @pytest.mark.shards(1, 4)
