@@ -72,6 +72,7 @@ impl Cluster {
         let presence = self.presence(&group);
         self.compare_lists(presence.member_list);
         self.with_lossless(|it, cx| it.tell_each(cx, Message::Presence(presence)));
+        self.adopt_listed_ports(&group);
         self.meet_missing_members(&group);
         self.ping_new_members(&group);
         self.forget_former_members(&group);

@@ -99,6 +99,22 @@ impl Cluster {
         is_due
     }
 
+    /// Gives the other members the client ports that the list has for them. A stored port is wrong after TLS was turned on or off,
+    /// and no handshake corrects it if the member still answers on its bus port.
+    pub(super) fn adopt_listed_ports(&mut self, group: &GroupSettings) {
+        let tls = self.env.settings.tls;
+        let others = self.known_nodes().filter(|key| *key != self.members.myself);
+        for key in others.collect::<Vec<_>>() {
+            let known = self.members.nodes[key].address;
+            if let Some(member) = group.members.iter().find(|member| self.is_at(key, member))
+                && known.client_port(tls) != member.port
+            {
+                let listed = Address::of_wire(known.ip, member.port, 0, member.bus_port, tls);
+                self.members.move_to(&mut self.env, key, listed);
+            }
+        }
+    }
+
     /// Begins handshakes with the listed addresses at which no node answers or is expected. This node finds its own that way.
     pub(super) fn meet_missing_members(&mut self, group: &GroupSettings) {
         let is_listed = |host: &String| group.members.iter().any(|it| it.host == *host);
