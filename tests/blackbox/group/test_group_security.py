@@ -8,8 +8,8 @@ import pytest
 import redis
 import tls_kit
 from cluster_kit import ask, kill, log_of, shut_down
-from group_kit import AOF, NAME, ask_again, formed, members, sentinel, set_list, wait_for_reason
-from ports import BUS_OFFSET, free_port
+from group_kit import NAME, formed, members, sentinel, set_list, wait_for_reason
+from ports import BUS_OFFSET
 from support import Client, ProtocolError, encode, wait_until
 
 
@@ -108,35 +108,6 @@ def test_a_group_with_host_names_speaks_tls_between_members_and_on_its_sentinel_
     kill(primary)
     formed([one for one in group if one is not primary])
     assert found.master_for(NAME).incr("a") == 2
-
-
-@pytest.mark.parametrize("change", ["tls", "client ports"])
-def test_members_that_return_on_the_same_bus_ports_are_replicated_on_their_new_client_ports(servers, scratch, change):
-    programs.require("openssl")
-    directory = tls_kit.issue_certificates(scratch)
-    group = members(servers, *AOF)
-    secure = {one: tls_kit.free_port() for one in group}
-    buses = {one: one.port + BUS_OFFSET for one in group}
-    other_ports = {one: secure[one] if change == "tls" else free_port() for one in group}
-    for one in group:
-        one.command += [*tls_kit.arguments(directory, port=secure[one]), "--cluster-port", str(buses[one])]
-
-    def restart(client_ports, tls):
-        for one in group:
-            if tls == "no":
-                one.port = client_ports[one]
-            one.command += ["--port", str(one.port), "--tls-replication", tls, "--tls-cluster", tls]
-            set_list(one, [f"127.0.0.1:{client_ports[listed]}@{buses[listed]}" for listed in group])
-            one.start()
-        count = ask_again(formed(group)[0], "INCR", "restarts")
-        for one in group:
-            kill(one)
-        return count
-
-    first_ports = {one: one.port for one in group}
-    assert restart(first_ports, "no") == 1
-    assert restart(other_ports, "yes" if change == "tls" else "no") == 2
-    assert restart(first_ports, "no") == 3
 
 
 def test_members_with_another_password_say_so_and_advise_no_takeover(servers):

@@ -33,6 +33,11 @@ impl Cluster {
         ips.map_or(&[], Vec::as_slice)
     }
 
+    /// The address of a listed member at one of its IP addresses. The listed port is its TLS port if the group uses TLS.
+    fn address_of(&self, member: &MemberAddress, ip: IpText) -> Address {
+        Address::of_wire(ip, member.port, 0, member.bus_port, self.env.settings.tls)
+    }
+
     /// Whether this node's address belongs to a listed member.
     pub(super) fn is_at(&self, key: NodeKey, member: &MemberAddress) -> bool {
         let address = match key == self.members.myself {
@@ -99,8 +104,8 @@ impl Cluster {
         is_due
     }
 
-    /// Gives the other members the client ports that the list has for them. A stored port is wrong after TLS was turned on or off,
-    /// and no handshake corrects it if the member still answers on its bus port.
+    /// Updates the client ports of the other members from the list. A port from nodes.conf can be out of date, for example after TLS
+    /// was turned on or off. No handshake corrects it while the member still answers on the same bus port.
     pub(super) fn adopt_listed_ports(&mut self, group: &GroupSettings) {
         let tls = self.env.settings.tls;
         let others = self.known_nodes().filter(|key| *key != self.members.myself);
@@ -109,7 +114,7 @@ impl Cluster {
             if let Some(member) = group.members.iter().find(|member| self.is_at(key, member))
                 && known.client_port(tls) != member.port
             {
-                let listed = Address::of_wire(known.ip, member.port, 0, member.bus_port, tls);
+                let listed = self.address_of(member, known.ip);
                 self.members.move_to(&mut self.env, key, listed);
             }
         }
@@ -128,9 +133,8 @@ impl Cluster {
             if !self.is_search_due(member) {
                 continue;
             }
-            let (port, bus_port, tls) = (member.port, member.bus_port, self.env.settings.tls);
             let ips = self.ips_of(member).iter();
-            addresses.extend(ips.map(|ip| Address::of_wire(*ip, port, 0, bus_port, tls)));
+            addresses.extend(ips.map(|ip| self.address_of(member, *ip)));
         }
         for address in addresses {
             let is_expected = self.members.nodes.iter().any(|(_, node)| {
