@@ -7,7 +7,7 @@ import programs
 import pytest
 import tls_kit
 from cluster_kit import ask, configure, field, kill, log_of, shut_down
-from group_kit import NAME, ask_again, ask_sentinel, formed, listed, member, members, set_list, start_group, state, wait_for_reason, wipe
+from group_kit import NAME, ask_again, ask_sentinel, change_list, formed, listed, member, members, set_list, start_group, state, wait_for_reason, wipe
 from lossless_kit import AOF
 from ports import BUS_OFFSET, free_port
 from support import wait_until
@@ -97,13 +97,13 @@ def test_a_member_is_replaced_by_one_at_another_address_and_the_group_grows_and_
     shut_down(leaves)
     group = [primary, stays]
     for added in ([member(servers, *AOF)], [member(servers, *AOF), member(servers, *AOF)]):
-        configure(group, "group-members", " ".join(listed(group + added)))
+        change_list(group, group + added)
         for one in added:
             set_list(one, listed(group + added))
         group = formed(group + [one.start() for one in added])
     assert [ask(one, "GET", "kept") for one in group] == [b"1"] * 5
     leaving, staying = group[:2], group[2:]  # the primary leaves too
-    configure(group, "group-members", " ".join(listed(staying)))
+    change_list(group, staying)
     wait_until(lambda: all(state(one)["members"] == "3" for one in staying), 30, "three members")
     for one in leaving:
         wait_for_reason(one, "no longer a member")
@@ -247,7 +247,7 @@ def test_members_that_leave_stay_in_sync_until_the_new_ones_are(servers):
     ask(primary, "MSET", "kept", 1, *range(2000))
     configure([primary], "rdb-key-save-delay", 1_000_000)
     added = [member(servers, *AOF) for _ in range(2)]
-    configure(group, "group-members", " ".join(listed([primary, *added])))
+    change_list(group, [primary, *added])
     for one in added:
         set_list(one, listed([primary, *added]))
         one.start()
@@ -268,7 +268,7 @@ def test_new_members_join_while_the_primary_leaves(servers):
     *leaving, stays = group = start_group(servers)
     ask(group[0], "SET", "kept", 1)
     added = [member(servers, *AOF) for _ in range(2)]
-    configure(group, "group-members", " ".join(listed([stays, *added])))
+    change_list(group, [stays, *added])
     for one in added:
         set_list(one, listed([stays, *added]))
         one.start()
@@ -288,10 +288,10 @@ def test_a_member_that_is_listed_again_votes_in_the_next_failover(servers):
     ask(primary, "SET", "kept", 1)
     temporary = member(servers, *AOF)
     set_list(temporary, listed([primary, stays, temporary]))
-    configure(group, "group-members", " ".join(listed([primary, stays, temporary])))
+    change_list(group, [primary, stays, temporary])
     temporary.start()
     wait_until_forgotten(returns)
-    configure([*group, temporary], "group-members", " ".join(listed(group)))
+    change_list([*group, temporary], group)
     wait_until_forgotten(temporary)
     formed(group)
     kill(temporary)

@@ -53,6 +53,12 @@ def ask_again(server, *words):
     return ask(server, *words)
 
 
+def change_list(running, group):
+    """Gives running members the list of `group`. The change can move the primary, and so close their connections."""
+    for one in running:
+        assert ask_again(one, "CONFIG", "SET", "group-members", " ".join(listed(group))) == b"OK"
+
+
 def state(server):
     """INFO group, without the prefix of its fields."""
     lines = ask_again(server, "INFO", "group").decode().splitlines()[1:]

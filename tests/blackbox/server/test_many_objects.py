@@ -227,8 +227,9 @@ def test_high_databases_are_counted_expired_and_evicted(servers, seed):
                 client.must("DEBUG", "RELOAD")
             check()
         client.must("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", 1)
-        client.call("SET", "refused", "value")
         model = {db: {key: False for key, has_ttl in keys.items() if not has_ttl} for db, keys in model.items()}
+        check()  # A write is accepted as long as any shard has a key to evict.
+        assert client.call("SET", "refused", "value").startswith(b"OOM")
         check()
 
 
