@@ -71,6 +71,7 @@ impl Core {
         if self.aof.has_pending_output(&self.cx) {
             self.gate_output();
         }
+        self.exchange.mark_unsent();
         self.flush_outgoing();
         self.clients.connections.send_dirty(&mut self.cx);
         self.cx.submit_journal();

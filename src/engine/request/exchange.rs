@@ -194,6 +194,17 @@ impl Exchange {
         std::mem::take(&mut self.pending)
     }
 
+    /// Marks every core for which something waits as pending. A script can start after `take_pending` and before the last `send`.
+    #[cold]
+    pub(super) fn mark_unsent(&mut self) {
+        let has_unsent = |peer: &Peer| !(peer.requests.is_empty() && peer.replies.is_empty());
+        for core in 0..self.peers.len() {
+            if self.peers[core].as_deref().is_some_and(has_unsent) {
+                self.pending_peer(core);
+            }
+        }
+    }
+
     /// The fragments that wait here for a shard, the oldest first.
     pub fn queue(&mut self, shard: usize) -> &mut VecDeque<Box<Fragment>> {
         &mut self.peers[shard].get_or_insert_default().requests

@@ -1,6 +1,7 @@
 """Is a script one step for everybody, whatever keys it touches, and does the server live while one runs too long?"""
 
 import binascii
+import contextlib
 import random
 import re
 import threading
@@ -10,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from process_kit import cpu_seconds
 from support import readable, wait_until
+from threshold_kit import clients_on_core, key_on_shard
 
 pytestmark = pytest.mark.shards(1, 4)
 
@@ -453,6 +455,27 @@ def test_watch_is_answered_beside_a_busy_script(servers, aof):
         assert "killed" in text(runner.read()[0].value())
         runner.must("SET", "a", 2)
         assert [watcher.transaction([("GET", "a")]) for watcher in watchers] == [None] * len(watchers)
+
+
+@pytest.mark.shards(4)
+def test_a_request_that_arrives_just_before_a_script_is_answered_when_the_script_becomes_busy(servers):
+    """The script has to start while its core is sending replies to other cores, which happens in about 2 % of the rounds."""
+    with servers.slotwise("--busy-reply-threshold", "5", "--move-clients", "no") as server, contextlib.ExitStack() as stack:
+        killer, runner = clients_on_core(stack, server, 0, 2)
+        watchers = [clients_on_core(stack, server, core, 1)[0] for core in range(3)]
+        keys = [key_on_shard(shard, 4) for shard in range(4)]
+        for number in range(300):
+            killer.send("PING")  # wakes the script's core
+            for watcher in watchers:
+                watcher.send("WATCH", *keys)
+            # A script that is known to be slow would not run on a borrowed shard, so each round has a new one.
+            runner.send("EVAL", f"while true do end -- {number}", 1, keys[3])
+            assert [watcher.read()[0].value() for watcher in watchers] == [b"OK"] * len(watchers)
+            killer.read()
+            wait_until(lambda: killer.call("SCRIPT", "KILL") == b"OK", 10, "the script to be killed")
+            assert "killed" in text(runner.read()[0].value())
+            for watcher in watchers:
+                watcher.must("UNWATCH")
 
 
 def refused_meanwhile(running, probe, error):
