@@ -194,7 +194,8 @@ impl Exchange {
         std::mem::take(&mut self.pending)
     }
 
-    /// Marks every core for which something waits as pending. A script can start after `take_pending` and before the last `send`.
+    /// Puts the cores with unsent requests or replies back into the pending list. A busy script needs this, because it may have started
+    /// in the middle of `flush_outgoing`, which had already emptied that list.
     #[cold]
     pub(super) fn mark_unsent(&mut self) {
         let has_unsent = |peer: &Peer| !(peer.requests.is_empty() && peer.replies.is_empty());
