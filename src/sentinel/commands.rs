@@ -7,6 +7,7 @@ use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 
+use super::hello::Route;
 use super::own::Level;
 use super::show;
 use super::state::Sentinel;
@@ -344,7 +345,7 @@ impl Sentinel {
         if args.get(1) != HELLO_CHANNEL.as_bytes() {
             return Err(ErrorReply::ONLY_HELLOS);
         }
-        self.hello(&text(args.get(2)), now);
+        self.hello(&text(args.get(2)), Route::Direct, now);
         reply.integer(1);
         Ok(())
     }

@@ -2,11 +2,24 @@
 //!
 //! Each Sentinel publishes hellos on a channel of every server that it watches, and sends them to every other Sentinel
 //! directly: `ip,port,id,current epoch,name of the primary,its ip,its port,its configuration's epoch`.
+//!
+//! Any client of a watched server may publish a hello there, and this Sentinel sends its password to the primary. So a published hello
+//! can make only a known replica the primary. A Sentinel that does not know the new primary learns of it from a direct hello.
 
 use super::address::Address;
 use super::own::Level;
+use super::primary::Primary;
 use super::state::Sentinel;
 use slotwise_foundation::base::sort::ColdSort;
+
+/// How a hello has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Route {
+    /// From a client of this Sentinel's port.
+    Direct,
+    /// Through the channel of a watched server.
+    Published,
+}
 
 /// The content of a hello.
 struct Hello<'a> {
@@ -39,23 +52,35 @@ impl<'a> Hello<'a> {
     }
 }
 
+/// The address of the server of `primary` that is at `address`, if there is one. Another name for the same IP address is replaced with
+/// the known one, because its owner could point it elsewhere later.
+fn known_address(primary: &Primary, address: Address) -> Option<Address> {
+    let replicas = primary.replicas.values().map(|replica| &replica.it.address);
+    let mut servers = [&primary.it.address].into_iter().chain(replicas);
+    let known = servers.find(|known| known.is_same(&address))?;
+    match known.host.eq_ignore_ascii_case(&address.host) {
+        true => Some(address),
+        false => Some(known.clone()),
+    }
+}
+
 impl Sentinel {
     /// A hello has come, through a watched server or directly from a Sentinel. A malformed one, or one about a primary
     /// that is not watched here, is ignored.
-    pub fn hello(&mut self, text: &str, now: i64) {
-        self.on_hello(text, now, now);
+    pub(super) fn hello(&mut self, text: &str, route: Route, now: i64) {
+        self.on_hello(text, route, now, now);
     }
 
     /// Handles the hellos that wait for a lookup again, until the next ones are due.
     pub(super) fn retry_pending_hellos(&mut self, now: i64) {
-        for (text, arrived_at) in std::mem::take(&mut self.pending_hellos).into_values() {
+        for ((_, _, route), (text, arrived_at)) in std::mem::take(&mut self.pending_hellos) {
             if now - arrived_at <= self.own.periods.publish {
-                self.on_hello(&text, arrived_at, now);
+                self.on_hello(&text, route, arrived_at, now);
             }
         }
     }
 
-    fn on_hello(&mut self, text: &str, arrived_at: i64, now: i64) {
+    fn on_hello(&mut self, text: &str, route: Route, arrived_at: i64, now: i64) {
         let Some(hello) = Hello::read(text) else {
             return;
         };
@@ -64,7 +89,7 @@ impl Sentinel {
         }
         let name = hello.primary;
         // What needs no address takes effect now. A hello is idempotent, so it is handled again for the rest.
-        let sender = (name.to_owned(), hello.id.to_owned());
+        let sender = (name.to_owned(), hello.id.to_owned(), route);
         match self.is_resolving(hello.ip) | self.is_resolving(hello.primary_host) {
             true => self
                 .pending_hellos
@@ -91,6 +116,13 @@ impl Sentinel {
         let names = self.own.resolve_hostnames;
         let (host, port) = (hello.primary_host, hello.primary_port);
         let Some(to) = Address::resolve(host, port, names, self.outside.as_mut()) else {
+            return;
+        };
+        let to = match route {
+            Route::Direct => Some(to),
+            Route::Published => known_address(primary, to),
+        };
+        let Some(to) = to else {
             return;
         };
         // Only with its address: this Sentinel would otherwise ignore the later hellos, and announce the old primary in the new epoch.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::address::{Address, is_name};
+use super::hello::Route;
 use super::instance::{Instance, Kind, Peer, Replica};
 use super::link::{Asked, Place, Who};
 use super::own::{Action, Level, Own, Surroundings, Turn};
@@ -18,8 +19,8 @@ pub struct Sentinel {
     pub(super) own: Own,
     pub(super) primaries: BTreeMap<String, Primary>,
     pub(super) outside: Box<dyn Surroundings>,
-    /// The latest hello that waits for a lookup and its arrival time, by the name of its primary and the ID of its sender.
-    pub(super) pending_hellos: BTreeMap<(String, String), (String, i64)>,
+    /// The latest hello that waits for a lookup and its arrival time, by the name of its primary, the ID of its sender and its route.
+    pub(super) pending_hellos: BTreeMap<(String, String, Route), (String, i64)>,
     /// The primaries whose last INFO lists a replica that waits for a lookup.
     pub(super) pending_replicas: BTreeSet<String>,
     /// When the last tick was.
@@ -184,7 +185,7 @@ impl Sentinel {
                 && kind.bulk() == Some(b"message")
                 && let Some(message) = message.bulk()
             {
-                self.hello(&super::text(message), now);
+                self.hello(&super::text(message), Route::Published, now);
             }
             return;
         }
