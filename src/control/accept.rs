@@ -1,13 +1,12 @@
 //! Accepted connections: limits, protected mode, and which core serves them.
 
-use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::sync::atomic::Ordering;
 
 use socket2::{SockAddr, Socket};
 
 use slotwise_foundation::base::seldom::Seldom;
-use slotwise_foundation::config::Config;
+use slotwise_foundation::config::{Config, ProtectedMode};
 use slotwise_io::ring::Completion;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::message::{Accepted, CoreMessage};
@@ -21,6 +20,8 @@ use super::tls::Newcomer;
 
 /// The error for a client from another machine in protected mode.
 const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Set up an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
+/// The error for a client with a public address, if protected mode admits private ones.
+const PUBLIC_ADDRESS: &[u8] = b"-DENIED Redis is running in protected mode: no password is set for the default user, so connections are only accepted from the loopback interface and from private addresses. To accept other clients, set a password with 'requirepass' or the environment variable SLOTWISE_PASSWORD. Behind a firewall that you trust, you can set 'protected-mode no' instead.\r\n";
 /// The error for a connection beyond `maxclients`.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -142,12 +143,16 @@ pub(super) fn refusal(
     if connected.is_some_and(|count| count >= u64::from(config.maxclients)) {
         return Some(TOO_MANY);
     }
-    let is_local = || {
-        let peer = socket.peer_addr().ok();
-        peer.and_then(|it| it.as_socket()).is_some_and(is_loopback)
-    };
-    let is_protected = config.protected_mode && users.default_user().needs_no_password();
-    (is_protected && !unix && !is_local()).then_some(PROTECTED)
+    let mode = config.protected_mode;
+    if unix || mode == ProtectedMode::No || !users.default_user().needs_no_password() {
+        return None;
+    }
+    let peer = socket.peer_addr().ok().and_then(|peer| peer.as_socket());
+    match mode {
+        _ if peer.is_some_and(|peer| mode.admits(peer.ip())) => None,
+        ProtectedMode::Private => Some(PUBLIC_ADDRESS),
+        _ => Some(PROTECTED),
+    }
 }
 
 /// Sends the reason to a connection that is about to be closed.
@@ -155,15 +160,6 @@ pub(super) fn refuse(socket: &Socket, text: &[u8]) {
     // A socket that has just been accepted has room for one line. If not, the client only sees the close.
     let _ = socket.set_nonblocking(true);
     let _ = socket.send(text);
-}
-
-fn is_loopback(address: SocketAddr) -> bool {
-    match address {
-        SocketAddr::V4(v4) => v4.ip().is_loopback(),
-        SocketAddr::V6(v6) => {
-            v6.ip().is_loopback() || v6.ip().to_ipv4_mapped().is_some_and(|ip| ip.is_loopback())
-        }
-    }
 }
 
 /// Peer and own address as CLIENT LIST shows them.

@@ -23,11 +23,11 @@ pub(super) fn load_with_defaults(
         let sources = [&[Source { origin, text }], sources].concat();
         load(&sources, surroundings)
     };
-    // As in the official Redis image: clients come from outside the container, where protected mode would refuse them.
-    let loaded = load_after(b"protected-mode no\n")?;
+    // Clients come from outside the container, so they cannot use the loopback interface.
+    let loaded = load_after(b"protected-mode private\n")?;
     // Port 9121 stays free for an exporter sidecar, unless `http-bind` asks for HTTP.
     match loaded.config.http_bind == Config::default().http_bind {
         true => Ok(loaded),
-        false => load_after(b"protected-mode no\nhttp-port 9121\n"),
+        false => load_after(b"protected-mode private\nhttp-port 9121\n"),
     }
 }

@@ -26,7 +26,7 @@ use super::boot::{
 };
 
 /// What a Sentinel does otherwise than a server where nothing is said: others must reach it.
-const DEFAULTS: &[u8] = b"port 26379\nprotected-mode no\n";
+const DEFAULTS: &[u8] = b"port 26379\nprotected-mode private\n";
 
 /// Whether the options ask for a Sentinel.
 pub(super) fn is_asked(line: &CommandLine) -> bool {

@@ -8,6 +8,7 @@
 //! - `history.rs`: the last hour
 //! - `timeline.rs`: recent events
 //! - `door.rs`: who may look, and commands asked as a client
+//! - `exposure.rs`: keeps the HTTP port as closed as the client ports
 //! - `details.rs`: replies of such commands for the dashboard
 //! - `cluster.rs`: the cluster view
 //! - `group.rs`: the view of a standalone group
@@ -19,6 +20,7 @@
 mod cluster;
 mod details;
 mod door;
+mod exposure;
 mod group;
 mod history;
 mod incident;

@@ -41,6 +41,7 @@ use slotwise_shard::replication::report::LinkState;
 use super::cluster::{self, Permitted};
 use super::details;
 use super::door::{self, Credentials, Door, Refused};
+use super::exposure;
 use super::group;
 use super::history::History;
 use super::problems;
@@ -499,6 +500,7 @@ impl Site {
         if let Err(reply) = self.let_in(&shown, &who, peer).await {
             return reply;
         }
+        let may_see_data = exposure::may_see_data(&shown, &who, peer, is_tls);
         match path {
             "/" => whole(StatusCode::OK, "text/html; charset=utf-8", PAGE),
             "/runbook" => {
@@ -506,12 +508,16 @@ impl Site {
                 whole(StatusCode::OK, "text/html; charset=utf-8", page)
             }
             "/metrics" => self.metrics(needs_open_metrics(&request)),
-            "/events" => self.events(who, peer),
+            "/events" => self.events(who, peer, may_see_data),
             "/keys" | "/tags" | "/slowlog" | "/nodes" | "/migrations"
                 if shown.sentinel.is_some() =>
             {
                 plain(StatusCode::NOT_FOUND, "Not available on a Sentinel.\n")
             }
+            "/keys" | "/tags" | "/slowlog" | "/clients" if !may_see_data => ask_for_login(
+                "This server admits only some clients, through loopback, a private Unix socket or client certificates. Log in as an \
+                 ACL user that has a password.\n",
+            ),
             "/keys" => match self.authorize(&who, HOT_KEYS).await {
                 Ok(()) => json_reply(&details::keys(
                     &self.server.observatory.hottest.of_all(KEYS_SHOWN),
@@ -538,7 +544,7 @@ impl Site {
                 Ok(value) => json_reply(&details::nodes(value.bulk().unwrap_or_default())),
                 Err(reply) => reply,
             },
-            "/cluster" => self.cluster(&shown, &who).await,
+            "/cluster" => self.cluster(&shown, &who, may_see_data).await,
             "/migrations" => match self.ask(&who, MIGRATIONS).await {
                 Ok(value) => json_reply(&details::migrations(&value)),
                 Err(reply) => reply,
@@ -618,7 +624,7 @@ impl Site {
         if is_protected(shown, peer) {
             return Err(plain(
                 StatusCode::FORBIDDEN,
-                "protected-mode is on and the default user has no password: only this machine is served. Set a password \
+                "protected-mode is on and the default user has no password, so your address is not served. Set a password \
                  (requirepass), or protected-mode no.\n",
             ));
         }
@@ -633,7 +639,7 @@ impl Site {
         self.door.ask(who, words).await.map_err(turned_away)
     }
 
-    async fn cluster(&self, shown: &Shown, who: &Credentials) -> Reply {
+    async fn cluster(&self, shown: &Shown, who: &Credentials, may_see_data: bool) -> Reply {
         let Some(view) = &shown.cluster else {
             return plain(StatusCode::NOT_FOUND, "Only available in cluster mode.\n");
         };
@@ -641,7 +647,7 @@ impl Site {
             return reply;
         }
         let permitted = Permitted {
-            key_names: self.door.check(who, HOT_KEYS).is_ok(),
+            key_names: may_see_data && self.door.check(who, HOT_KEYS).is_ok(),
             atomic_migrations: self.door.check(who, MIGRATIONS).is_ok(),
         };
         json_reply(&cluster::render(view, permitted))
@@ -692,15 +698,16 @@ impl Site {
     }
 
     /// The last hour, then each second as it comes.
-    fn events(&self, who: Credentials, peer: SocketAddr) -> Reply {
+    fn events(&self, who: Credentials, peer: SocketAddr, may_see_data: bool) -> Reply {
         let (page, live) = channel(BEHIND_MAX);
         let mut watched = self.watched();
         let mut first = self.state(&watched, &who);
         first["history"] = watched.history.json();
         // The dashboard polls these two routes, and each refused request would add to ACL LOG.
         let may = |command| self.door.check(&who, command).is_ok();
+        let may_see_keys = may_see_data && may(HOT_KEYS);
         first["permitted"] =
-            json!({ "keys": may(HOT_KEYS), "nodes": may(NODES), "migrations": may(MIGRATIONS) });
+            json!({ "keys": may_see_keys, "nodes": may(NODES), "migrations": may(MIGRATIONS) });
         let _ = page.try_send(Bytes::from(format!("data: {first}\n\n")));
         watched.pages.push(Subscriber {
             events: page,
@@ -742,17 +749,16 @@ fn needs_open_metrics<T>(request: &Request<T>) -> bool {
     accepts("application/openmetrics-text") && !accepts("text/plain")
 }
 
+fn ask_for_login(text: &'static str) -> Reply {
+    let mut reply = plain(StatusCode::UNAUTHORIZED, text);
+    let realm = HeaderValue::from_static("Basic realm=\"Slotwise\", charset=\"UTF-8\"");
+    reply.headers_mut().insert("www-authenticate", realm);
+    reply
+}
+
 fn turned_away(why: Refused) -> Reply {
     match why {
-        Refused::Password => {
-            let mut reply = plain(
-                StatusCode::UNAUTHORIZED,
-                "Log in as a user of this server.\n",
-            );
-            let realm = HeaderValue::from_static("Basic realm=\"Slotwise\", charset=\"UTF-8\"");
-            reply.headers_mut().insert("www-authenticate", realm);
-            reply
-        }
+        Refused::Password => ask_for_login("Log in as a user of this server.\n"),
         Refused::Permission => plain(
             StatusCode::FORBIDDEN,
             "This user lacks the ACL permission for the command that this endpoint runs.\n",
@@ -770,9 +776,7 @@ fn turned_away(why: Refused) -> Reply {
 
 /// Whether `protected-mode` excludes this peer.
 fn is_protected(shown: &Shown, peer: SocketAddr) -> bool {
-    shown.config.protected_mode
-        && !is_loopback(peer.ip())
-        && door::check(&shown.users, &None, INFO).is_ok()
+    !shown.config.protected_mode.admits(peer.ip()) && door::check(&shown.users, &None, INFO).is_ok()
 }
 
 fn is_loopback(ip: IpAddr) -> bool {

@@ -273,6 +273,16 @@ choices! {
         No = "no",
     }
 
+    /// Which clients are served while the default user has no password (`protected-mode`).
+    ProtectedMode {
+        /// Those on this machine.
+        Yes = "yes",
+        /// All.
+        No = "no",
+        /// Those on this machine, and those with private addresses.
+        Private = "private",
+    }
+
     /// Which clients must show a certificate (`tls-auth-clients`).
     TlsAuthClients {
         /// None: it is not looked at.

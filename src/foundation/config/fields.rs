@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use super::choice::{
     AppendFsync, ChannelDefault, CompatVersion, DisklessLoad, EndpointType, IoBackend, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OnOom, OnTimeout, OomScoreAdj, Pin,
-    PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles, Supervised,
-    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    PropagationErrors, ProtectedAction, ProtectedMode, RdbVersion, RebalanceMode, SnapshotFiles,
+    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{self, Directive};
 use super::special::{
@@ -114,6 +114,7 @@ enums!(
     Pin,
     PropagationErrors,
     ProtectedAction,
+    ProtectedMode,
     SnapshotFiles,
     CompatVersion,
     RdbVersion,
@@ -224,8 +225,8 @@ fields! {
     bind: Vec<String> = "bind";
     /// TCP port; 0 means no TCP at all.
     port: u16 = "port";
-    /// Whether clients from other machines are turned away while there is no password and no `bind`.
-    protected_mode: bool = "protected-mode";
+    /// Which clients are served while the default user has no password.
+    protected_mode: ProtectedMode = "protected-mode";
     /// Length of the queue of connections not yet accepted.
     tcp_backlog: i32 = "tcp-backlog";
     /// Seconds between keep-alive probes; 0 means none.
@@ -711,6 +712,8 @@ fields! {
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down";
     /// Whether sharded channels work while the cluster is down.
     cluster_allow_pubsubshard_when_down: bool = "cluster-allow-pubsubshard-when-down";
+    /// Whether the bus is as protected as the client port.
+    cluster_bus_port_protected_mode: bool = "cluster-bus-port-protected-mode";
     /// Bytes that may wait to be sent on a link of the bus; 0 means without limit.
     cluster_link_sendbuf_limit: u64 = "cluster-link-sendbuf-limit";
     /// TCP port for clients that speak TLS; 0 means none.

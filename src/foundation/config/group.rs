@@ -136,7 +136,23 @@ impl Config {
 
     /// The password for other servers. The members of a group share `requirepass` unless `masterauth` is set.
     pub fn peer_password(&self) -> &[u8] {
-        match self.is_group() && self.masterauth.is_empty() {
+        match self.is_group() {
+            true => self.bus_password(),
+            false => &self.masterauth,
+        }
+    }
+
+    /// The user as which this server logs in on the bus of its group or cluster.
+    pub fn bus_user(&self) -> &[u8] {
+        match self.masteruser.is_empty() {
+            true => b"default",
+            false => &self.masteruser,
+        }
+    }
+
+    /// The password of [`Self::bus_user`].
+    pub fn bus_password(&self) -> &[u8] {
+        match self.masterauth.is_empty() {
             true => &self.requirepass,
             false => &self.masterauth,
         }

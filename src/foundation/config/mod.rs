@@ -11,6 +11,7 @@
 //! - `group.rs`: the settings of a standalone group
 //! - `listing.rs`: the table as text
 //! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
+//! - `protected_mode.rs`: the addresses that protected mode admits
 //! - `scorer.rs`: the scoring functions of search
 //! - `timeseries.rs`: the options of a time series that directives can set
 //! - `title.rs`: `proc-title-template`: what `ps` shows of the server
@@ -24,6 +25,7 @@ mod file;
 mod group;
 mod listing;
 mod modules;
+mod protected_mode;
 mod rewrite;
 mod scorer;
 mod set;
@@ -39,8 +41,8 @@ mod tests;
 pub use choice::{
     AppendFsync, ChannelDefault, CompatVersion, DisklessLoad, EndpointType, IoBackend, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OnOom, OnTimeout, OomScoreAdj, Pin,
-    PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles, Supervised,
-    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    PropagationErrors, ProtectedAction, ProtectedMode, RdbVersion, RebalanceMode, SnapshotFiles,
+    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use command_line::{CommandLine, Invocation};
 pub use directive::{

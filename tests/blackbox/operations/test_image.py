@@ -83,13 +83,13 @@ def test_the_settings_of_a_redis_stack_container_take_effect(image, data):
     ([], {"uid": 12345}),
     ([], {"capabilities": []}),
 ], ids=["default", "shell", "kubernetes-command", "slotwise-run", "arbitrary-user", "no-capabilities"])
-def test_protected_mode_is_off_however_the_server_is_started(image, data, arguments, options):
+def test_protected_mode_admits_private_addresses_however_the_server_is_started(image, data, arguments, options):
     volume = (image[0] / "data").stat()  # a named volume inherits these
     os.chown(data, volume.st_uid, volume.st_gid)
     data.chmod(volume.st_mode)
     with Container(image, {"/data": data}, *arguments, **options) as container:
         container.wait_until_healthy()
-        assert container.shell("redis-cli config get protected-mode; redis-cli save").split() == ["protected-mode", "no", "OK"]
+        assert container.shell("redis-cli config get protected-mode; redis-cli save").split() == ["protected-mode", "private", "OK"]
 
 
 @pytest.mark.root

@@ -246,6 +246,14 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Honoured,
     ),
     Directive::new(
+        "cluster-bus-port-protected-mode",
+        None,
+        Kind::YesNo,
+        "yes",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
         "cluster-link-sendbuf-limit",
         None,
         Kind::Memory(0, u64::MAX),

@@ -1,7 +1,7 @@
 //! Where clients connect, how the shards are laid out, and how much one client may take.
 
 use super::{BYTES, COUNT, INT_MAX, LONG_MAX, PORT, UINT_MAX, refused};
-use crate::config::choice::{IoBackend, Pin};
+use crate::config::choice::{IoBackend, Pin, ProtectedMode};
 use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
@@ -14,7 +14,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "protected-mode",
         None,
-        Kind::YesNo,
+        Kind::Choice(ProtectedMode::NAMES),
         "yes",
         AtRunTime,
         Honoured,
