@@ -18,6 +18,7 @@
 //! - `simulation.rs`: whole clusters in one test
 //! - `slot_map.rs`: what shards know of the cluster: who owns which slot, as one immutable value behind an `Arc`
 //! - `slots.rs`: sets of hash slots as the bus writes them: one bit for each of 16384 slots, 2048 bytes
+//! - `login/`: the login with which a link of the bus begins
 //! - `lossless/`: the membership record of lossless failover, and its replication
 //! - `migration/`: the jobs, messages and status replies of atomic slot migration
 //! - `packet/`: the packets of the cluster bus, version 1
@@ -29,6 +30,7 @@
 mod action;
 pub mod address;
 mod flags;
+pub mod login;
 pub mod lossless;
 pub mod members;
 pub mod migration;

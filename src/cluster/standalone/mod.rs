@@ -7,7 +7,7 @@
 mod greeting;
 mod view;
 
-pub use greeting::{Greeting, Parsed, answer, parse_answer};
+pub use greeting::Greeting;
 pub use view::{GroupView, HostPort, MemberView};
 
 use slotwise_foundation::config::MemberAddress;

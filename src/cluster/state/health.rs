@@ -1,5 +1,7 @@
 //! Whether the cluster is up, which decides what clients get (specification, 5.6).
 
+use std::collections::BTreeSet;
+
 use super::super::flags::NodeFlags;
 use super::super::node_id::NodeId;
 use super::{Cluster, Node, NodeKey};
@@ -26,6 +28,8 @@ pub(crate) struct Health {
     pub(super) minority_ms: Option<i64>,
     /// In lossless mode: the primaries that only other nodes reach, and until when that counts.
     indirect: Vec<(NodeId, i64)>,
+    /// The voters to which this node could not log in, and that have not answered since.
+    pub(super) refusing: BTreeSet<NodeId>,
 }
 
 impl Default for Health {
@@ -37,6 +41,7 @@ impl Default for Health {
             first_ms: None,
             minority_ms: None,
             indirect: Vec::new(),
+            refusing: BTreeSet::new(),
         }
     }
 }
@@ -77,19 +82,22 @@ impl Cluster {
         self.health
             .indirect
             .retain(|(_, until_ms)| is_lossless && *until_ms > now_ms);
+        self.health.refusing.retain(|id| {
+            let key = self.members.nodes.find(id);
+            key.is_some_and(|key| !self.members.has_answered(key))
+        });
         let voters = self
             .members
             .nodes
             .iter()
             .filter(|(_, node)| node.is_voter());
-        let (mut size, mut reachable) = (0, 0);
+        let (mut size, mut reachable, mut refusing) = (0, 0, 0);
         for (_, node) in voters {
             size += 1;
-            reachable += usize::from(
-                !self
-                    .health
-                    .is_missing(node, NodeFlags::PFAIL | NodeFlags::FAIL),
-            );
+            if !(self.health).is_missing(node, NodeFlags::PFAIL | NodeFlags::FAIL) {
+                reachable += 1;
+                refusing += usize::from(self.health.refusing.contains(&node.id));
+            }
         }
         // Without a lease, a primary waits after a start or a partition to hear whether it has been replaced.
         let must_wait = self.me().is_primary() && !is_lossless;
@@ -100,6 +108,9 @@ impl Cluster {
         self.health.size = size;
         let mut is_down = self.env.settings.require_full_coverage && !self.is_covered();
         is_down |= self.may_be_stale();
+        // A primary that the majority shuts out is about to be replaced, so the writes that it would take until the node timeout
+        // would be lost.
+        is_down |= must_wait && self.health.is_down && reachable - refusing < self.health.quorum();
         if reachable < self.health.quorum() {
             is_down = true;
             self.health.minority_ms = Some(now_ms);

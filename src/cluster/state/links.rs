@@ -1,7 +1,7 @@
 //! The events of links that the driver reports.
 
 use super::super::action::LinkId;
-use super::super::address::IpText;
+use super::super::address::{Address, IpText};
 use super::super::flags::NodeFlags;
 use super::super::packet::Kind;
 use super::Cluster;
@@ -61,6 +61,15 @@ impl Cluster {
             // The attempt has failed. Without a ping that waits the node would never count as unreachable.
             self.members.nodes[key].ping_sent_ms = now_ms;
         }
+    }
+
+    /// The login on a link that this node has opened has failed. Returns the address of the node that was called.
+    pub fn link_refused(&mut self, link: LinkId) -> Option<Address> {
+        let node = &self.members.nodes[self.members.links.get(&link)?.node?];
+        if node.is_voter() {
+            self.health.refusing.insert(node.id);
+        }
+        Some(node.address)
     }
 
     /// A link has more to send than cluster-link-sendbuf-limit lets it keep.

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::context::Context;
 use crate::replication::Replication;
 use slotwise_cluster::LinkId;
 use slotwise_cluster::address::IpText;
+use slotwise_cluster::login::Message;
 use slotwise_cluster::packet::{Frame, frame, layout};
 use slotwise_cluster::render::LinkUse;
-use slotwise_cluster::standalone::{self, Greeting, Parsed};
 use slotwise_dispatch::distributed::KeyMove;
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::seldom::Seldom;
@@ -32,6 +32,7 @@ use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::transaction::SharedLinks;
 
 use super::super::listen::{Listener, listen_bus_at_once};
+use super::login::Stage;
 use super::{Bus, bus_port};
 
 /// Marks the tokens of the bus's operations; the rest of the token is the link.
@@ -80,41 +81,31 @@ impl PendingOperations {
     }
 }
 
-/// How long a member of a group may take to send or answer a greeting.
-const GREETING_MS: i64 = 20_000;
-
-/// What a link between members of a group has to receive before packets.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Opening {
-    Greeting,
-    Answer,
-    /// The end of the connection: its greeting was refused. Closing it here could discard the reason.
-    End,
-}
-
 /// A connection.
 pub(super) struct Wire {
-    socket: Arc<Socket>,
+    pub socket: Arc<Socket>,
     is_connected: bool,
     /// What its bytes go through if the bus speaks TLS.
     tls: Option<Box<Channel>>,
     /// The rest of the packet, or of the TLS records, that is being sent.
     sending: Bytes,
     /// The received part of an unfinished packet.
-    input: Vec<u8>,
+    pub input: Vec<u8>,
     /// The input cannot hold a whole packet before it has this many bytes.
     needs: usize,
     /// Packets that wait to be sent.
     output: VecDeque<Bytes>,
+    /// Packets that wait for the end of the login.
+    withheld: Vec<Bytes>,
     queued_bytes: usize,
     /// The ring waits for the socket to become writable.
     is_awaited: bool,
-    /// Until packets are accepted: what is awaited, and since when.
-    opening: Option<(Opening, i64)>,
+    pub stage: Stage,
+    pub opened_ms: i64,
 }
 
 impl Wire {
-    fn new(socket: Socket, is_connected: bool) -> Self {
+    fn new(socket: Socket, is_connected: bool, stage: Stage) -> Self {
         Wire {
             socket: Arc::new(socket),
             is_connected,
@@ -123,9 +114,11 @@ impl Wire {
             input: Vec::new(),
             needs: 0,
             output: VecDeque::new(),
+            withheld: Vec::new(),
             queued_bytes: 0,
             is_awaited: false,
-            opening: None,
+            stage,
+            opened_ms: steady_ms(),
         }
     }
 
@@ -135,6 +128,15 @@ impl Wire {
             + self.input.capacity()
             + self.output.capacity() * size_of::<Bytes>()
             + self.queued_bytes
+    }
+
+    /// Queues the message of a login, if there is one.
+    fn queue_message(&mut self, message: Option<Message>) {
+        if let Some(message) = message {
+            let bytes = message.to_bytes();
+            self.queued_bytes += bytes.len();
+            self.output.push_back(bytes.into());
+        }
     }
 
     /// Sends what the socket takes, and returns whether something is left.
@@ -222,13 +224,6 @@ impl Bus {
         for (link, bytes) in over {
             self.cluster.link_over_limit(now, link, bytes);
         }
-    }
-
-    /// Closes the links whose greeting has taken too long.
-    pub(super) fn close_ungreeted(&mut self, now: i64) {
-        let is_late = |wire: &Wire| wire.opening.is_some_and(|it| now - it.1 > GREETING_MS);
-        let late = self.wires.iter().filter(|(_, wire)| is_late(wire));
-        self.broken.extend(late.map(|(link, _)| *link));
     }
 
     /// Bytes of memory of all links.
@@ -326,14 +321,12 @@ impl Bus {
         }
         match start_connecting(ip.as_str(), port, &cx.config) {
             Ok(socket) => {
-                let mut wire = Wire::new(socket, false);
+                let address = ip.as_str().parse().ok().map(|ip| SocketAddr::new(ip, port));
+                let (stage, message) = self.begin_login(cx, address);
+                let mut wire = Wire::new(socket, false, stage);
                 self.pending.await_writable(&mut cx.ring, link, &mut wire);
-                let greeting = self.greeting(&cx.config);
-                wire.opening = greeting.as_ref().map(|_| (Opening::Answer, steady_ms()));
+                wire.queue_message(message);
                 self.wires.insert(link, wire);
-                if let Some(greeting) = greeting {
-                    self.send_on_wire(cx, link, greeting.to_bytes().into());
-                }
             }
             Err(error) => {
                 log::debug!("Unable to connect to the cluster node at {ip}:{port}: {error}");
@@ -348,6 +341,9 @@ impl Bus {
             return;
         };
         wire.queued_bytes += packet.len();
+        if wire.stage.withholds_packets() {
+            return wire.withheld.push(packet);
+        }
         wire.output.push_back(packet);
         if !wire.is_awaited {
             self.send_wire(cx, link);
@@ -441,8 +437,7 @@ impl Bus {
         sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
         let (from, to) = (ip_of(socket.peer_addr()), ip_of(socket.local_addr()));
         let link = self.cluster.link_accepted(steady_ms(), from, to);
-        let mut wire = Wire::new(socket, true);
-        wire.opening = (cx.config.is_group()).then(|| (Opening::Greeting, steady_ms()));
+        let mut wire = Wire::new(socket, true, Stage::of_accepted(&cx.config, peer.is_some()));
         self.pending.receive(&mut cx.ring, link, &wire);
         if let Some(peer) = peer {
             self.broken.extend(peer.channel.ending().map(|_| link));
@@ -534,6 +529,7 @@ impl Bus {
                 libc::ENOBUFS => cx.ring.grow_buffers(),
                 libc::EINTR | libc::EAGAIN => {}
                 _ => {
+                    self.note_unanswered_login(link);
                     self.broken.push(link);
                     return;
                 }
@@ -560,45 +556,32 @@ impl Bus {
         }
     }
 
-    /// Handles the greeting or its answer, if the link awaits one and it is complete.
-    fn take_opening(&mut self, cx: &mut Context, link: LinkId) {
+    /// Moves the login of a link on, and sends its message. The packets that were withheld follow once the stage allows it.
+    pub(super) fn enter_stage(
+        &mut self,
+        cx: &mut Context,
+        link: LinkId,
+        stage: Stage,
+        message: Option<Message>,
+    ) {
         let Some(wire) = self.wires.get_mut(&link) else {
             return;
         };
-        let (length, is_accepted) = match wire.opening {
-            None => return,
-            Some((Opening::End, _)) => return wire.input.clear(),
-            Some((Opening::Greeting, _)) => match Greeting::parse(&wire.input) {
-                Parsed::Complete(greeting, length) => {
-                    let socket = wire.socket.clone();
-                    let verdict = self.judge_greeting(cx, &socket, &greeting);
-                    self.send_on_wire(cx, link, standalone::answer(&verdict).into());
-                    (length, verdict.is_ok())
-                }
-                Parsed::Incomplete => return,
-                Parsed::Invalid => return self.broken.push(link),
-            },
-            Some((Opening::Answer, _)) => match standalone::parse_answer(&wire.input) {
-                Parsed::Complete(verdict, length) => {
-                    let is_accepted = verdict.is_ok();
-                    self.broken.extend((!is_accepted).then_some(link));
-                    self.cluster.link_greeted(link, verdict);
-                    (length, is_accepted)
-                }
-                Parsed::Incomplete => return,
-                Parsed::Invalid => return self.broken.push(link),
-            },
-        };
-        if let Some(wire) = self.wires.get_mut(&link) {
-            wire.input.drain(..length);
-            wire.opening = (!is_accepted).then(|| (Opening::End, steady_ms()));
+        wire.stage = stage;
+        wire.queue_message(message);
+        if !wire.stage.withholds_packets() {
+            wire.output.extend(std::mem::take(&mut wire.withheld));
+        }
+        if !wire.is_awaited {
+            self.send_wire(cx, link);
         }
     }
 
     /// Hands the whole packets of the input to the state machine.
     fn take_packets(&mut self, cx: &mut Context, link: LinkId) {
-        self.take_opening(cx, link);
-        let Some(wire) = self.wires.get_mut(&link).filter(|it| it.opening.is_none()) else {
+        self.continue_login(cx, link);
+        let wire = self.wires.get_mut(&link);
+        let Some(wire) = wire.filter(|wire| wire.stage.receives_packets()) else {
             return;
         };
         if wire.input.is_empty() || wire.input.len() < wire.needs {

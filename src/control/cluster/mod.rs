@@ -11,6 +11,7 @@
 //! - `final_snapshot.rs`: remembers that the snapshot is that of a clean shutdown
 //! - `health.rs`: judges this node by the progress of its disk
 //! - `held.rs`: the actions and replies that wait until nodes.conf is saved
+//! - `login.rs`: which links may carry packets, and their login
 //! - `lossless.rs`: the driver of lossless failover
 //! - `raft_file.rs`: its file at startup and shutdown
 //! - `position.rs`: the replication position that the files store
@@ -32,6 +33,7 @@ mod final_snapshot;
 mod health;
 mod held;
 mod links;
+mod login;
 mod lossless;
 mod maps;
 mod measure;
@@ -236,6 +238,7 @@ pub(crate) struct Bus {
     cluster: Cluster,
     saves: Saves,
     wires: HashMap<LinkId, Wire>,
+    logins: login::Logins,
     pending: PendingOperations,
     /// Sockets on which the bus listens, by the index in their tokens.
     listeners: Vec<Option<Listener>>,
@@ -331,6 +334,7 @@ impl Bus {
             cluster,
             saves: Saves::new(writer),
             wires: HashMap::new(),
+            logins: login::Logins::default(),
             pending: PendingOperations::default(),
             listeners: Vec::new(),
             port,
@@ -357,6 +361,7 @@ impl Bus {
             meter: measure::Meter::new(cx),
             standalone: (boot.discovery).map(|it| standalone::Driver::new(it.start(cx))),
         };
+        login::log_requirements(cx);
         for listener in boot.listeners {
             bus.accept_links(cx, listener);
         }
@@ -387,7 +392,7 @@ impl Bus {
         self.positions
             .tick(cx, &self.cluster, self.progress.worker());
         self.observe_group(cx, now);
-        self.close_ungreeted(now);
+        self.close_unauthenticated(cx, now);
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
         if !self.saves.is_stalled() {

@@ -1,29 +1,22 @@
-//! The driver of a standalone group: it resolves the members' names, authenticates their links, publishes the state of the group, and
+//! The driver of a standalone group: it resolves the members' names, greets them, publishes the state of the group, and
 //! carries out the failovers that are requested on the Sentinel port.
 
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use socket2::Socket;
-
 use super::Bus;
-use crate::accept::refusal;
 use crate::context::Context;
 use crate::discovery::{Discovery, FailoverRequest};
 use slotwise_cluster::address::IpText;
 use slotwise_cluster::lossless::{InSyncBasis, Ticket};
 use slotwise_cluster::standalone::{Greeting, GroupSettings, HostPort};
-use slotwise_dispatch::permit;
 use slotwise_foundation::base::clock::{boot_ms, steady_ms};
 use slotwise_foundation::base::pool::{Pending, Pool};
-use slotwise_foundation::base::seldom::Seldom;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::ErrorReply;
 
 /// How often each member's name is resolved, and how often while a member is down.
 const RESOLVE_MS: (i64, i64) = (2000, 300);
-
-static REFUSED: Seldom = Seldom::new();
 
 /// The settings of the state machine, if this server is a member.
 pub(super) fn settings(config: &Config, sentinel_port: u16) -> Option<GroupSettings> {
@@ -196,43 +189,11 @@ impl Bus {
     pub(super) fn greeting(&self, config: &Config) -> Option<Greeting> {
         let group = self.cluster.group()?;
         Some(Greeting {
-            user: match &config.masteruser[..] {
-                b"" => b"default".to_vec(),
-                user => user.to_vec(),
-            },
-            password: config.peer_password().to_vec(),
+            user: config.bus_user().to_vec(),
+            password: config.bus_password().to_vec(),
             name: group.name.clone().into_bytes(),
             member_list: group.member_list().into_bytes(),
             node: self.cluster.my_id(),
         })
-    }
-
-    /// Accepts a link from a user who may replicate this server, and who is in the same group.
-    pub(super) fn judge_greeting(
-        &mut self,
-        cx: &Context,
-        socket: &Socket,
-        greeting: &Greeting,
-    ) -> Result<(), String> {
-        let user = cx.users.get(&greeting.user);
-        let verdict = match user.filter(|user| user.accepts(&greeting.password)) {
-            _ if refusal(&cx.config, &cx.users, None, socket, false).is_some() => {
-                Err("protected mode is on. Set 'requirepass', or 'protected-mode no'".to_owned())
-            }
-            None => Err("the password or the user is wrong. Give all members the same 'requirepass', or set 'masteruser' and \
-                'masterauth'"
-                .to_owned()),
-            Some(user) if !permit::may_run(user, &[b"PSYNC", b"?", b"-1"]) => {
-                Err("'masteruser' lacks the permission +psync".to_owned())
-            }
-            Some(_) => self.cluster.check_greeting(greeting),
-        };
-        if let Err(reason) = &verdict
-            && let Some(more) = REFUSED.due()
-        {
-            let peer = super::links::ip_of(socket.peer_addr());
-            log::warn!("Refusing a bus link from {peer}: {reason}{more}");
-        }
-        verdict
     }
 }

@@ -28,6 +28,7 @@
 //! - `niced.rs`: finds the niced threads that yield their CPUs to this process
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `printf.rs`: doubles as C's `%g` prints them
+//! - `password.rs`: the form in which passwords are stored
 //! - `pool.rs`: threads for blocking work, started on demand
 //! - `program.rs`: what every program does around its `main`, and its standard streams
 //! - `random.rs`: the random numbers of one shard
@@ -74,6 +75,7 @@ pub mod module;
 pub mod murmur;
 pub mod niced;
 pub mod number;
+pub mod password;
 pub mod pool;
 pub mod printf;
 pub mod program;

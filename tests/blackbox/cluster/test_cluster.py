@@ -65,7 +65,7 @@ def test_a_replica_without_its_primarys_data_leaves_the_place_to_it(clusters):
     ask(replica, "CLUSTER", "MEET", "127.0.0.1", primary.port)
     wait_until(lambda: know_each_other([*nodes, replica]), 10, "a node more")
     name = node_id(primary)
-    ask(primary, "CONFIG", "SET", "requirepass", "secret")  # which the replica does not know
+    ask(primary, "CONFIG", "SET", "cluster-bus-port-protected-mode", "no", "requirepass", "secret")  # which the replica does not know
     wait_until(lambda: ask(replica, "CLUSTER", "REPLICATE", name) == b"OK", 10,
                "the replica to know its primary")
     wait_until(lambda: knows_replicas(nodes[1:], 1), 10, "the others to know the replica")

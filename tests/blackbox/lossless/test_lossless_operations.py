@@ -293,7 +293,8 @@ def test_a_replaced_primary_with_an_old_nodes_conf_returns_to_its_group(clusters
     kill(old)
     wait_until(lambda: len(in_sync(successor)) == 3, 20, "the node to leave the in-sync set")
     successor_id = node_id(successor)
-    ask(successor, "CONFIG", "SET", "requirepass", "secret")  # the node learns the record, but cannot sync
+    # The node learns the record, but cannot sync.
+    ask(successor, "CONFIG", "SET", "cluster-bus-port-protected-mode", "no", "requirepass", "secret")
     old.start()
     wait_until(lambda: len(in_sync(old)) == 3, 20, "the record to arrive")
     shut_down(old)

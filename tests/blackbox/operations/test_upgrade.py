@@ -12,7 +12,7 @@ import pytest
 import redis
 import stored_formats
 import support
-from cluster_kit import ask, is_ok, is_primary, join, kill, ready, shut_down
+from cluster_kit import ask, configure, is_ok, is_primary, join, kill, ready, shut_down
 from dataset_kit import BATCH, Values, contents, fill
 from group_kit import NAME, formed, members
 from lossless_kit import AOF, LOSSLESS, PATIENT, wait_until_in_sync
@@ -20,6 +20,7 @@ from support import wait_until
 
 pytestmark = [pytest.mark.soak, pytest.mark.shards(1, 16)]
 
+BUS_PROTECTION = "cluster-bus-port-protected-mode"
 WRITERS = 3
 WRITES_PER_PIPELINE = 50
 VALUE_SIZES = [16] * 95 + [4096] * 4 + [200_000]
@@ -35,8 +36,9 @@ def start_with(server, binary):
     return server.start()
 
 
-def upgrade(server):
+def upgrade(server, *options):
     shut_down(server)
+    server.command += options
     start_with(server, support.default_slotwise())
 
 
@@ -134,11 +136,21 @@ def test_the_files_of_the_previous_release_open(servers, previous_release, seed,
     assert stored_data(start_with(server, support.default_slotwise()), keys) == expected
 
 
+def with_password(nodes, password):
+    if password:
+        for node in nodes:
+            node.command += ["--requirepass", password, "--masterauth", password]
+            node.login = (password,)
+    return nodes
+
+
+@pytest.mark.parametrize("password", [None, "secret"])
 @pytest.mark.parametrize("primary_is_last", [True, False], ids=["primary-last", "primary-first"])
-def test_a_group_is_upgraded_one_member_at_a_time(servers, previous_release, primary_is_last):
-    group = formed([start_with(member, previous_release) for member in members(servers, *AOF)])
+def test_a_group_is_upgraded_one_member_at_a_time(servers, previous_release, primary_is_last, password):
+    group = formed([start_with(member, previous_release) for member in with_password(members(servers, *AOF), password)])
     sentinels = [("127.0.0.1", member.sentinel_port) for member in group]
-    with Load(lambda: redis.Sentinel(sentinels, socket_timeout=10).master_for(NAME)) as load:
+    options = {"password": password, "socket_timeout": 10}
+    with Load(lambda: redis.Sentinel(sentinels, sentinel_kwargs=options, **options).master_for(NAME)) as load:
         load.wait_for_progress()
         for member in reversed(group) if primary_is_last else group:
             upgrade(member)
@@ -146,13 +158,13 @@ def test_a_group_is_upgraded_one_member_at_a_time(servers, previous_release, pri
             load.wait_for_progress()
 
 
+@pytest.mark.parametrize("password", [None, "secret"])
 @pytest.mark.parametrize("is_lossless", [True, False], ids=["lossless", "default-mode"])
-def test_a_cluster_is_upgraded_one_node_at_a_time(clusters, previous_release, monkeypatch, is_lossless):
+def test_a_cluster_is_upgraded_one_node_at_a_time(servers, previous_release, is_lossless, password):
     options = (*AOF, "--cluster-allow-replica-migration", "no", *((*LOSSLESS, *PATIENT) if is_lossless else ()))
-    with monkeypatch.context() as patch:
-        patch.setenv("SLOTWISE", previous_release)
-        nodes = [clusters.node(extra=(*options, "--cluster-ping-interval", "500")) for _ in range(6)]
-    assert {node.command[0] for node in nodes} == {os.path.abspath(previous_release)}
+    options += ("--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--cluster-ping-interval", "500")
+    nodes = [start_with(node, previous_release) for node in with_password([servers.slotwise(*options) for _ in range(6)], password)]
+    open_bus = (f"--{BUS_PROTECTION}", "no") if password else ()
     join(nodes, primaries=3)
 
     def settle():
@@ -163,13 +175,17 @@ def test_a_cluster_is_upgraded_one_node_at_a_time(clusters, previous_release, mo
         load.wait_for_progress()
 
     startup_nodes = [redis.cluster.ClusterNode("127.0.0.1", node.port) for node in nodes]
-    with Load(lambda: redis.RedisCluster(startup_nodes=startup_nodes, socket_timeout=10)) as load:
+    with Load(lambda: redis.RedisCluster(startup_nodes=startup_nodes, password=password, socket_timeout=10)) as load:
         settle()
         for primary, replica in zip(nodes[:3], nodes[3:], strict=True):
-            upgrade(replica)
+            upgrade(replica, *open_bus)
             settle()
             assert ask(replica, "CLUSTER", "FAILOVER") == b"OK"
             wait_until(lambda replica=replica: is_primary(replica), 30, "the failover")
             settle()
-            upgrade(primary)
+            upgrade(primary, *open_bus)
+            settle()
+        for node in nodes:
+            configure([node], BUS_PROTECTION, "yes")
+            load.wait_for_progress()
             settle()
