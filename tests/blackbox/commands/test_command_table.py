@@ -46,10 +46,13 @@ INTENDED = [
     # Internal: replicates a migration intent.
     ("command", "migrate-intent"),
 ]
+# Commands that joined @blocking after Redis 7.2.
+NEWLY_BLOCKING = ("wait", "waitaof")
 
 
 def explained():
-    return {(name, field) for fields, names in INTENDED for name in names.split() for field in fields.split()}
+    known = {(name, field) for fields, names in INTENDED for name in names.split() for field in fields.split()}
+    return known | {(name, "ACL categories") for name in NEWLY_BLOCKING}
 
 
 def differences(ours, theirs, known, used):

@@ -16,7 +16,7 @@ pub(super) const WAIT: Command = Command {
     name: "WAIT",
     arity: Arity::Exactly(3),
     flags: Flags::NONE,
-    acl: Acl::CONNECTION,
+    acl: Acl::CONNECTION.and(Acl::BLOCKING),
     keys: &[],
     docs: Docs {
         group: Group::Generic,
@@ -97,7 +97,7 @@ pub(super) const WAITAOF: Command = Command {
     arity: Arity::Exactly(4),
     flags: Flags::NOSCRIPT,
     variant: Some(Variant::WITHOUT_FLAGS_SINCE_7_4),
-    acl: Acl::CONNECTION,
+    acl: Acl::CONNECTION.and(Acl::BLOCKING),
     keys: &[],
     docs: Docs {
         group: Group::Generic,
