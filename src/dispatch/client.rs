@@ -9,7 +9,7 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::{Args, Caller, KeyHash, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::CoreScripts;
-use slotwise_shard::acl::{ChannelNeed, User, Users};
+use slotwise_shard::acl::{User, Users};
 use slotwise_shard::mesh::message::{Ask, ClientKind, CoreAnswer};
 use slotwise_shard::mesh::sync::lock;
 use slotwise_shard::pubsub::{Subscriptions, Topic, Whereabouts};
@@ -239,6 +239,10 @@ pub struct Client {
     pub watching: Option<Box<Watching>>,
     /// MONITOR.
     pub monitor: bool,
+    /// The user that has sent MONITOR. It is set while the command waits for the control core, and until RESET.
+    pub monitor_user: Option<Arc<User>>,
+    /// It has logged in as another user while it had subscriptions or was a monitor, so changes of other users may concern it.
+    pub has_earlier_users: bool,
     /// It has subscriptions.
     pub subscribed: bool,
     /// What it has subscribed to.
@@ -455,6 +459,8 @@ impl Client {
             multi: None,
             watching: None,
             monitor: false,
+            monitor_user: None,
+            has_earlier_users: false,
             subscribed: false,
             subscriptions: None,
             tracking: None,
@@ -495,6 +501,8 @@ impl Client {
             .as_ref()
             .is_some_and(|tracking| tracking.bcast);
         self.tracking_changed |= gets_broadcasts && !user.is_same(&self.user);
+        self.has_earlier_users |= (self.subscriptions.is_some() || self.monitor_user.is_some())
+            && !user.is_same(&self.user);
         self.user = user;
         (self.proved, self.authenticated) = (true, true);
         self.trusted = self.user.is_unrestricted() && !self.redirects;
@@ -506,18 +514,16 @@ impl Client {
         (self.redirects, self.trusted) = (true, false);
     }
 
-    /// Its user has changed, or what the default user needs. False when the user is gone; then it is a client that has
-    /// not proved anything.
+    /// Its user has changed, or what the default user needs. Returns false if the user has been deleted. The client then has no
+    /// permissions at all, so the commands that it has queued or pipelined are refused until its connection is closed.
     pub fn take_over(&mut self, users: &Users) -> bool {
         if self.is_node() {
             return true;
         }
-        let user = users
-            .get(self.user.name())
-            .filter(|user| user.is_same(&self.user));
+        let user = self.user.current_in(users).cloned();
         let is_there = user.is_some();
         self.proved &= is_there;
-        self.user = user.unwrap_or(users.default_user()).clone();
+        self.user = user.unwrap_or_else(|| Arc::new(self.user.without_permissions()));
         self.settle(users);
         is_there
     }
@@ -635,23 +641,6 @@ impl Client {
             && self.multi.is_none()
             && self.reply_mode == ReplyMode::On
             && !(self.monitor | self.special)
-    }
-
-    /// Whether it listens to something that its user, `before` as it was, must not use any more.
-    pub fn has_lost_subscriptions(&self, before: &User) -> bool {
-        let Some(subscriptions) = &self.subscriptions else {
-            return false;
-        };
-        let topics = [
-            (Topic::Channel, ChannelNeed::Literal),
-            (Topic::Pattern, ChannelNeed::Pattern),
-            (Topic::Shard, ChannelNeed::Literal),
-        ];
-        topics.into_iter().any(|(topic, need)| {
-            subscriptions.of(topic).any(|name| {
-                !self.user.may_use_channel(name, need) && before.may_use_channel(name, need)
-            })
-        })
     }
 
     /// A copy of what a script may learn about the client, for running it elsewhere. It writes no reference count that all cores share.

@@ -12,6 +12,7 @@
 //! - `table.rs`: all commands, and the look-up of a name
 //! - `admit.rs`: the checks that a request must pass, in their fixed order
 //! - `permit.rs`: whether a user may run a request
+//! - `revocation.rs`: whether a change of the users ends a client's subscriptions or its MONITOR
 //! - `keys.rs`: which arguments of a request are its keys
 //! - `routing.rs`: describes a request to the cluster's routing rules
 //! - `script_lookup.rs`: finds the script or function that a request names
@@ -46,6 +47,7 @@ pub mod permit;
 pub mod prefetch;
 pub mod query;
 mod reply_size;
+pub mod revocation;
 pub mod routing;
 pub mod script_lookup;
 pub mod secrets;

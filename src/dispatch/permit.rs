@@ -101,11 +101,19 @@ pub fn check(user: &User, command: &Registered, args: &Args<'_>) -> Result<(), R
 
 /// Whether `user` may run the command with these words, under its original name. It stands for a right outside the client port.
 pub fn may_run(user: &User, words: &[&[u8]]) -> bool {
-    let request: OwnedArgs = words.iter().copied().collect();
-    let table = super::table::commands();
-    let mut commands = table.all().iter();
-    let command = commands.find(|it| it.parent.is_none() && it.spec.name.as_bytes() == words[0]);
-    command.is_some_and(|it| denial(user, it, &request.args(Caller::default())).is_none())
+    declared_command(words[0]).is_some_and(|command| allows(user, command, words))
+}
+
+/// The command that is declared with this name, even if it has been renamed.
+pub(crate) fn declared_command(name: &[u8]) -> Option<&'static Registered> {
+    let mut commands = super::table::commands().all().iter().copied();
+    commands.find(|command| command.parent.is_none() && command.spec.name.as_bytes() == name)
+}
+
+/// Whether `user` may run `command` with these arguments, of which the first is its name.
+pub(crate) fn allows(user: &User, command: &Registered, arguments: &[&[u8]]) -> bool {
+    let request: OwnedArgs = arguments.iter().copied().collect();
+    denial(user, command, &request.args(Caller::default())).is_none()
 }
 
 /// Like [`check`], for a command that is about to run. The configuration may make it write keys that it does not name.

@@ -5,6 +5,7 @@ use std::io;
 
 use slotwise_commands::server::connection::ConnectionFacts;
 use slotwise_dispatch::client::Client;
+use slotwise_dispatch::revocation::is_revoked;
 use slotwise_foundation::base::seldom::Seldom;
 use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
 use slotwise_foundation::resp::request::{OwnedArgs, Span};
@@ -149,7 +150,7 @@ impl Clients {
         for served in self.open.values_mut() {
             let before = served.client.user.clone();
             let stays = served.client.take_over(users);
-            if !stays || served.client.has_lost_subscriptions(&before) {
+            if !stays || is_revoked(&served.client, &before, users) {
                 served.closes = true;
                 if served.client.id != asker {
                     served.link.output.clear();

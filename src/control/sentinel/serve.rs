@@ -213,7 +213,7 @@ impl Port {
         }
         for name in names {
             if begins {
-                if own.add(topic, &name) {
+                if own.add(topic, &name, &client.user) {
                     self.clients.subscribers.add(topic, &name, token);
                 }
             } else if own.remove(topic, &name) {

@@ -355,12 +355,13 @@ impl Clients {
     }
 }
 
-/// Writes a message, after the current reply if one is being computed. False if the client has disconnected.
+/// Writes a message, after the current reply if one is being computed. False if the client has disconnected, or is to get nothing
+/// but its last reply: a client that has revoked its own subscriptions could otherwise keep them by reading that reply slowly.
 fn write<'a>(
     connection: &mut Connection,
     bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
 ) -> bool {
-    if connection.state.is_closed() {
+    if connection.state.is_closed() || connection.client.closing {
         return false;
     }
     if let Some(bytes) = bytes(connection) {

@@ -6,6 +6,7 @@ use crate::net::Connection;
 use slotwise_commands::server::connection::{ConnectionFacts, client_line};
 use slotwise_dispatch::client::{Client, Queued};
 use slotwise_dispatch::permit::{self, Refusal};
+use slotwise_dispatch::revocation::is_revoked;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::resp::request::Args;
 use slotwise_shard::acl::{self, LogEntry, Reason, User, Users};
@@ -14,8 +15,8 @@ use crate::clients::Clients;
 use crate::context::Context;
 
 impl Clients {
-    /// Applies a change of the users. Closes clients whose user was deleted, or may no longer use a channel that they are
-    /// subscribed to; `asker` only after its reply.
+    /// Applies a change of the users. Closes clients whose user was deleted, or whose subscriptions or MONITOR have been
+    /// revoked; `asker` only after its reply.
     pub fn set_users(&mut self, cx: &mut Context, users: Arc<Users>, asker: u64) {
         let affected = users.affected_since(&cx.users);
         cx.users = users;
@@ -24,9 +25,9 @@ impl Clients {
         if affected.is_nobody() {
             return;
         }
-        let places = self
-            .connections
-            .find(|connection| affected.includes(&connection.client.user));
+        let places = self.connections.find(|connection| {
+            connection.client.has_earlier_users || affected.includes(&connection.client.user)
+        });
         for place in places {
             let Some(mut connection) = self.connections.take(place) else {
                 continue;
@@ -34,12 +35,12 @@ impl Clients {
             let before = connection.client.user.clone();
             let exists = connection.client.take_over(&cx.users);
             let has_changed = !Arc::ptr_eq(&before, &connection.client.user);
-            if !exists || (has_changed && connection.client.has_lost_subscriptions(&before)) {
+            if !exists || is_revoked(&connection.client, &before, &cx.users) {
                 if connection.client.id == asker {
                     connection.client.closing = true;
                     connection.state.close_after_replies();
                 } else {
-                    // Requests that wait in its batch must not continue as the default user.
+                    // Requests that wait in its batch are refused.
                     connection.client.authenticated = false;
                     self.shut_down(cx, &mut connection);
                 }

@@ -74,7 +74,7 @@ impl Subscribers {
         }
         for name in names {
             let has_changed = match begins {
-                true => subscriptions.add(topic, &name),
+                true => subscriptions.add(topic, &name, &client.user),
                 false => left > 0 || subscriptions.remove(topic, &name),
             };
             left = left.saturating_sub(1);

@@ -215,7 +215,9 @@ fn passwords_are_hashes_and_any_of_them_will_do() {
 #[test]
 fn channels_match_by_name_and_patterns_literally() {
     let made = user(&["&foo:1", "&bar:*"]);
-    let may = |channel: &str, need| made.may_use_channel(channel.as_bytes(), need);
+    let may = |channel: &str, need| {
+        made.selectors()[0].allows_channel(channel.as_bytes(), need == ChannelNeed::Pattern)
+    };
     assert!(may("bar:2", ChannelNeed::Literal) && !may("zap", ChannelNeed::Literal));
     assert!(may("bar:*", ChannelNeed::Pattern) && !may("bar:x", ChannelNeed::Pattern));
     assert!(made.may_use_key(b"x", Need::READ) == made.selectors()[0].allows_key(b"x", Need::READ));

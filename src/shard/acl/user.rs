@@ -14,6 +14,7 @@ use super::error::RuleError;
 use super::permissions::Permissions;
 use super::role::{self, Role, Roles};
 use super::selector::{Need, Selector};
+use super::users::Users;
 
 /// Hexadecimal digits of a password's SHA-256.
 const HASH_DIGITS: usize = 64;
@@ -137,6 +138,17 @@ impl User {
                 .expect("the rules of a built-in user are valid");
         }
         user
+    }
+
+    /// What takes the place of this user on its connections once it has been deleted: it has the same name, and may do nothing.
+    #[must_use]
+    pub fn without_permissions(&self) -> Self {
+        User::new(&self.name, self.id, false)
+    }
+
+    /// This user with the permissions that it has in `users`. Returns `None` if it has been deleted.
+    pub fn current_in<'a>(&self, users: &'a Users) -> Option<&'a Arc<User>> {
+        users.get(&self.name).filter(|user| user.is_same(self))
     }
 
     /// Its name.
@@ -375,12 +387,6 @@ impl User {
                 && one.allows_command(command, Some(word))
                 && one.databases.allow(DatabaseNeed::One(db))
         })
-    }
-
-    /// Whether it may use a channel, or a pattern of channels, by any of its selectors.
-    pub fn may_use_channel(&self, channel: &[u8], need: ChannelNeed) -> bool {
-        self.effective_selectors()
-            .any(|one| one.allows_channel(channel, need == ChannelNeed::Pattern))
     }
 
     /// As ACL LIST shows it, without `user` and its name.

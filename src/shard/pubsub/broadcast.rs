@@ -104,7 +104,5 @@ fn has_same_user(one: &Tracker, other: &Tracker) -> bool {
 
 /// The user of a tracking client with its present permissions, unless it was deleted.
 fn current_user<'a>(tracker: &Tracker, users: &'a Users) -> Option<&'a User> {
-    let known = tracker.user.as_deref()?;
-    let current = users.get(known.name())?;
-    current.is_same(known).then_some(current)
+    Some(tracker.user.as_ref()?.current_in(users)?)
 }

@@ -1,7 +1,10 @@
 //! What one client has subscribed to.
 
-use hashbrown::HashSet;
+use std::sync::Arc;
 
+use hashbrown::HashMap;
+
+use crate::acl::User;
 use slotwise_foundation::base::maps::is_sparse;
 
 /// The kind of a subscription.
@@ -23,7 +26,8 @@ impl Topic {
 /// What one client has subscribed to.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    names: [HashSet<Box<[u8]>>; 3],
+    /// For each topic, the names with the user that subscribed to each. The client may have logged in as another user since.
+    names: [HashMap<Box<[u8]>, Arc<User>>; 3],
     bytes: usize,
 }
 
@@ -31,9 +35,10 @@ pub struct Subscriptions {
 const EACH: usize = 64;
 
 impl Subscriptions {
-    /// Adds one; false when it is there already.
-    pub fn add(&mut self, topic: Topic, name: &[u8]) -> bool {
-        let is_new = self.names[topic as usize].insert(name.into());
+    /// Adds a subscription that relies on the permissions of `user`. Returns false if it exists, and then only changes its user.
+    pub fn add(&mut self, topic: Topic, name: &[u8], user: &Arc<User>) -> bool {
+        let names = &mut self.names[topic as usize];
+        let is_new = names.insert(name.into(), user.clone()).is_none();
         if is_new {
             self.bytes += name.len() + EACH;
         }
@@ -43,7 +48,7 @@ impl Subscriptions {
     /// Removes one; false when there is none.
     pub fn remove(&mut self, topic: Topic, name: &[u8]) -> bool {
         let names = &mut self.names[topic as usize];
-        let was_there = names.remove(name);
+        let was_there = names.remove(name).is_some();
         if is_sparse(names.len(), names.capacity()) {
             names.shrink_to_fit();
         }
@@ -55,14 +60,20 @@ impl Subscriptions {
 
     /// Removes all of a topic and returns them.
     pub fn take(&mut self, topic: Topic) -> Vec<Box<[u8]>> {
-        let names = Vec::from_iter(std::mem::take(&mut self.names[topic as usize]));
+        let names = Vec::from_iter(std::mem::take(&mut self.names[topic as usize]).into_keys());
         self.bytes -= names.iter().map(|name| name.len() + EACH).sum::<usize>();
         names
     }
 
     /// Those of a topic.
     pub fn of(&self, topic: Topic) -> impl Iterator<Item = &[u8]> {
-        self.names[topic as usize].iter().map(|name| &**name)
+        self.names[topic as usize].keys().map(|name| &**name)
+    }
+
+    /// Those of a topic, each with the user that subscribed to it.
+    pub fn with_users(&self, topic: Topic) -> impl Iterator<Item = (&[u8], &Arc<User>)> {
+        let names = self.names[topic as usize].iter();
+        names.map(|(name, user)| (&**name, user))
     }
 
     /// How many there are of a topic (CLIENT LIST `sub`, `psub`, `ssub`).
@@ -82,7 +93,7 @@ impl Subscriptions {
 
     /// Whether there is none.
     pub fn is_empty(&self) -> bool {
-        self.names.iter().all(HashSet::is_empty)
+        self.names.iter().all(HashMap::is_empty)
     }
 
     /// Bytes of memory that they take, about.

@@ -81,7 +81,12 @@ fn auth_makes_the_client_another_user() {
     let (without, removed) = desk.users.without(&["u", "nobody"]);
     assert_eq!(removed, 1);
     assert!(!desk.client.take_over(&without), "its user is gone");
-    assert_eq!(desk.client.user.name(), b"default");
+    assert_eq!(desk.client.user.name(), b"u");
+    assert!(!desk.client.is_trusted());
+    assert!(!slotwise_dispatch::permit::may_run(
+        &desk.client.user,
+        &[b"PING"]
+    ));
 }
 
 #[test]

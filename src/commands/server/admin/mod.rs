@@ -362,6 +362,7 @@ fn time(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Ou
 
 /// The engine ends what is known of the client as a MONITOR when it goes.
 fn monitor(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+    context.client.monitor_user = Some(context.client.user.clone());
     Ok(Step::Ask {
         ask: Ask::Control(ControlAsk::SetMonitor {
             core: context.core.index as u16,

@@ -440,6 +440,8 @@ fn reset(
     let client = &mut *context.client;
     client.multi = None;
     client.monitor = false;
+    client.monitor_user = None;
+    client.has_earlier_users = false;
     client.db = 0;
     client.resp3 = false;
     client.name.clear();
