@@ -664,6 +664,11 @@ impl Client {
         self.trusted
     }
 
+    /// Whether there can be keys whose names it may not see.
+    pub fn has_hidden_keys(&self) -> bool {
+        !(self.trusted || self.user.may_see_all_keys())
+    }
+
     /// Whether it comes from this machine: loopback or a unix socket. `enable-debug-command local` asks.
     pub fn is_local(&self) -> bool {
         let host = self.peer.rsplit_once(':').map_or("", |(host, _)| host);

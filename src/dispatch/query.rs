@@ -173,6 +173,7 @@ struct Restricted {
     command: u16,
     first_argument: Box<[u8]>,
     db: u32,
+    has_hidden_keys: bool,
 }
 
 impl Reader {
@@ -185,6 +186,7 @@ impl Reader {
                 command: command.id,
                 first_argument: args.opt(1).unwrap_or_default().into(),
                 db: args.caller.db,
+                has_hidden_keys: client.has_hidden_keys(),
             })
         });
         Reader {
@@ -208,6 +210,14 @@ impl Reader {
     /// Whether it may read this key.
     pub fn may_read(&self, key: &[u8]) -> bool {
         self.allows(key, false, Need::READ)
+    }
+
+    /// Whether it may learn the name of this key, which the permission to read or to write the key allows.
+    #[inline]
+    pub fn may_see(&self, key: &[u8]) -> bool {
+        self.restricted.as_ref().is_none_or(|restricted| {
+            !restricted.has_hidden_keys || restricted.user.may_see_key(restricted.db, key)
+        })
     }
 
     /// Whether it may use every key that starts with `prefix`.

@@ -8,13 +8,14 @@ pub use super::permit::Needs;
 pub use super::reply_size::ReplySize;
 pub use super::versions::Variant;
 use crate::client::{ClientFn, PlanFn, ShardFn};
-use crate::query::BeginFn;
+use crate::query::{BeginFn, Reader};
 use crate::secrets::Secrets;
 use slotwise_foundation::base::bits::bits;
 use slotwise_foundation::base::module::Module;
 use slotwise_foundation::base::slot::Slot;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
 pub use slotwise_shard::acl::Category as Acl;
 
 /// A command or, within a container, a subcommand.
@@ -50,6 +51,9 @@ pub struct Command {
     pub run: Run,
     /// For a command with one key and [`Flags::LINKED`]: its handler for when the shards of the linked keys are held too.
     pub across_shards: Option<PlanFn>,
+    /// For a command that lists key names: what runs instead of `run` for a client that may not see all keys. A [`Run::Query`]
+    /// needs none, because it gets the client's permissions in any case.
+    pub filtered: Option<Filtered>,
     /// Subcommands, for a container.
     pub subcommands: &'static [Command],
 }
@@ -73,6 +77,7 @@ impl Command {
         docs: Docs::PLAIN,
         run: Run::CONTAINER,
         across_shards: None,
+        filtered: None,
         subcommands: &[],
     };
 }
@@ -462,6 +467,20 @@ impl Run {
         Run::Plan(plan, Extent::All)
     }
 }
+
+/// A handler that omits the keys that its client may not see ([`Reader::may_see`]). Such a request never joins a batch, because the
+/// holder of a batch's shard does not know the client's permissions.
+#[derive(Clone, Copy, Debug)]
+pub enum Filtered {
+    /// It runs atomically, with the shards that the command's usual handler needs.
+    Plan(FilteredFn),
+    /// It runs as a query, because it may have to pass many hidden keys. The command's usual handler must need all shards.
+    Query(BeginFn),
+}
+
+/// The handler of a [`Filtered::Plan`].
+pub type FilteredFn =
+    fn(&mut Shards<'_>, &Args<'_>, &Reader, &mut Reply<'_>) -> Result<(), ErrorReply>;
 
 /// Which shards the requests of a [`Run::Plan`] need.
 #[derive(Clone, Copy)]

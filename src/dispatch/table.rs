@@ -3,8 +3,9 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::client::Client;
 use crate::query::BeginFn;
-use crate::spec::{Behavior, Extent, Reveals, Scope};
+use crate::spec::{Behavior, Extent, Filtered, Reveals, Scope};
 use slotwise_foundation::base::bytes::first_word;
 use slotwise_foundation::config::{CompatVersion, Config};
 use slotwise_foundation::resp::request::{Args, Caller};
@@ -400,6 +401,21 @@ impl Registered {
             Run::Plan(_, Extent::OrQuery(_, query)) => query(args),
             _ => None,
         }
+    }
+
+    /// The same for a request of `client`, whose permissions can make it a query too.
+    #[inline]
+    pub fn query_for(&self, client: &Client, args: &Args<'_>) -> Option<BeginFn> {
+        match self.filtered_for(client) {
+            Some(Filtered::Query(begin)) => Some(begin),
+            _ => self.query(args),
+        }
+    }
+
+    /// What runs instead of the usual handler, if the command lists key names and `client` may not see all keys.
+    #[inline]
+    pub fn filtered_for(&self, client: &Client) -> Option<Filtered> {
+        self.spec.filtered.filter(|_| client.has_hidden_keys())
     }
 
     /// Whether it always holds all shards.

@@ -67,8 +67,13 @@ impl Shard {
             .filter(|entry| !is_hidden && !self.is_due(entry))
     }
 
-    /// Up to `most` keys of a slot that this shard owns.
-    pub fn keys_of_slot(&self, slot: Slot, most: usize) -> Vec<Box<[u8]>> {
+    /// Up to `most` of the wanted keys of a slot that this shard owns.
+    pub fn keys_of_slot(
+        &self,
+        slot: Slot,
+        most: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
         if !self.has_slot(slot) || most == 0 {
             return keys;
@@ -76,7 +81,7 @@ impl Shard {
         let (table_index, mut cursor) = (self.keyspace.table_index(slot), 0);
         loop {
             cursor = self.keyspace.scan(DB, table_index, cursor, |entry| {
-                if keys.len() < most {
+                if keys.len() < most && is_wanted(entry.key()) {
                     keys.push(Box::from(entry.key()));
                 }
             });
@@ -182,8 +187,8 @@ mod tests {
             }
         }
         let (a, b) = (key_slot(b"a"), key_slot(b"b"));
-        assert_eq!(shard.keys_of_slot(a, 10).len(), 10);
-        assert_eq!(shard.keys_of_slot(a, 1000).len(), 100);
+        assert_eq!(shard.keys_of_slot(a, 10, |_| true).len(), 10);
+        assert_eq!(shard.keys_of_slot(a, 1000, |_| true).len(), 100);
         assert!(shard.has_key(b"{a}7") && !shard.has_key(b"{a}700"));
         let mut cursor = 0;
         assert!((60..100).contains(&shard.drop_keys_of_slot(a, &mut cursor, 60)));

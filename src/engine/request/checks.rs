@@ -162,8 +162,18 @@ fn readmit_fragment(
         let exec = execs.binary_search_by_key(&index, |it| it.requests.start);
         let end = exec.map_or(index + 1, |at| execs[at].requests.end);
         connection.client.db = fragment.caller_of(request).db;
+        // A request that lists key names has joined the batch only because its client could see all keys then.
+        let needs_filter = |request: &FragmentRequest| {
+            let command = cx.table.by_id(request.command);
+            fragment.job.is_none() && command.filtered_for(&connection.client).is_some()
+        };
+        let would_reveal_keys = fragment.requests[index..end].iter().any(needs_filter);
         let refusal = match exec {
             _ if fragment.refusals.contains_key(&index) => None,
+            Ok(_) if would_reveal_keys => {
+                Some(ErrorReply::exec_abort(&ErrorReply::NO_KEY_PERMISSION))
+            }
+            Err(_) if would_reveal_keys => Some(ErrorReply::NO_KEY_PERMISSION),
             Ok(_) => refusal_of_exec(cx, connection, fragment, &fragment.requests[index..end])?,
             Err(_) => {
                 let command = cx.table.by_id(request.command);

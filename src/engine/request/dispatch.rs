@@ -189,7 +189,10 @@ impl Core {
             // This core does not hold its shard. A busy or loading server still runs the commands that concern only clients.
             let waits = match command.spec.run {
                 Run::Client(_) if self.cx.refuses_most() => false,
-                _ => self.cx.refuses_most() || needs_home_shard(&self.cx, command, args),
+                _ => {
+                    self.cx.refuses_most()
+                        || needs_home_shard(&self.cx, &connection.client, command, args)
+                }
             };
             if waits {
                 return Disposition::Wait;

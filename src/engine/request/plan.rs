@@ -280,7 +280,7 @@ impl Core {
             return Err(open.map_or(Disposition::Yield, |_| Disposition::Wait));
         }
         if let (Order::Alone, None, Some(command)) = (order, home, window.running(0))
-            && needs_home_shard(cx, command, &items[0].args(all))
+            && needs_home_shard(cx, &connection.client, command, &items[0].args(all))
         {
             connection.needs_shard = true;
             return Err(Disposition::Wait);
@@ -367,11 +367,16 @@ pub fn may_batch(cx: &Context, client: &Client) -> bool {
 
 /// Whether a command that runs by itself uses this core's shard without queueing for it.
 #[cold]
-pub fn needs_home_shard(cx: &Context, command: &'static Registered, args: &Args<'_>) -> bool {
+pub fn needs_home_shard(
+    cx: &Context,
+    client: &Client,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> bool {
     match command.spec.run {
         // A loading server runs the same ones.
         Run::Client(_) => !command.spec.flags.any(Flags::LOADING.and(Flags::FAST)),
-        _ if command.query(args).is_some() => true,
+        _ if command.query_for(client, args).is_some() => true,
         // It may be forwarded to another node, as a query.
         _ if command.changes_search_catalog() && cx.slots.map().is_some() => true,
         _ => {

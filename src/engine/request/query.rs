@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::net::{Awaited, Batch, Connection, RunningQuery};
 use slotwise_dispatch::client::{Client, ReplyMode};
 use slotwise_dispatch::query::{BeginFn, CursorAccount, Job, Query, Reader, Slice};
-use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::spec::{Filtered, Flags, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::base::in_flight::{Buffered, allocated};
@@ -68,7 +68,8 @@ impl Queries {
 }
 
 impl Core {
-    /// Runs a command within EXEC or a script. Those that find their keys through an index need the client's permissions.
+    /// Runs a command within EXEC or a script. Those that list key names, or find their keys through an index, need the client's
+    /// permissions.
     #[inline]
     pub(crate) fn run_held_for(
         &mut self,
@@ -78,6 +79,9 @@ impl Core {
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) {
+        if let Some(filtered) = command.filtered_for(client) {
+            return self.run_filtered(client, held, (command, filtered), args, out);
+        }
         match command.spec.run {
             Run::Query(begin) => self.run_query_held(client, held, (command, begin), args, out),
             Run::Plan(plan, _) if command.is_global() => {
@@ -85,6 +89,33 @@ impl Core {
                 self.execute_plan(&mut shard_refs(held), command, plan, args, out);
             }
             _ => _ = self.run_held(held, command, args, out),
+        }
+    }
+
+    /// Runs a command that lists key names for a client that may not see all keys.
+    #[inline(never)]
+    fn run_filtered(
+        &mut self,
+        client: &Client,
+        held: &mut Held,
+        (command, filtered): (&'static Registered, Filtered),
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        match filtered {
+            Filtered::Query(begin) => {
+                self.run_query_held(client, held, (command, begin), args, out)
+            }
+            Filtered::Plan(handler) => {
+                let reader = Reader::of(client, command, args);
+                self.execute_plan(
+                    &mut shard_refs(held),
+                    command,
+                    |shards, args, reply| handler(shards, args, &reader, reply),
+                    args,
+                    out,
+                );
+            }
         }
     }
 
@@ -440,7 +471,7 @@ fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) 
     // A part of another node's query has had its turn there. If it waited here too, two nodes could wait for each other.
     let args = running.args.args(client.caller());
     let Some(begin) = command
-        .query(&args)
+        .query_for(client, &args)
         .filter(|_| !command.spec.flags.has(Flags::SYSTEM))
     else {
         return true;

@@ -27,13 +27,18 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
     ) {
-        if let Some(begin) = command.query(args) {
+        if let Some(begin) = command.query_for(&connection.client, args) {
             return self.begin_query(connection, (command, begin), args);
         }
         let (cx, client) = (&self.cx, &connection.client);
         match command.spec.run {
             Run::Client(handler) => self.run_client_command(connection, command, handler, args),
             Run::Script { .. } => self.run_script_wide(connection, *planned, command, args),
+            _ if command.filtered_for(client).is_some() => {
+                let owners = need_of(cx, command, args, false).owners.to_vec();
+                let task = ShardsTask::Filtered(command, OwnedArgs::copy_of(args));
+                self.run_exclusive(connection, owners, task);
+            }
             _ if is_shared_change(cx.slots.map(), client, command) => {
                 self.begin_query(connection, (command, forward_change), args)
             }

@@ -230,7 +230,7 @@ impl<'a> Window<'a> {
             _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => {
                 Order::Alone
             }
-            _ if command.is_global() => Order::Alone,
+            _ if command.is_global() || command.filtered_for(client).is_some() => Order::Alone,
             Run::Keys { .. } | Run::Plan(..)
                 if is_lone
                     && prefers_home(cx, client, command)
@@ -410,7 +410,9 @@ impl<'a> Window<'a> {
                 Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
                 Run::Client(_) if command.is(Behavior::OnlyReplies) => Order::Split,
                 Run::Client(_) => Order::Alone,
-                Run::Every { .. } => Order::Sequential,
+                Run::Every { .. } if command.filtered_for(self.client).is_none() => {
+                    Order::Sequential
+                }
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
                     Order::Sequential
                 }

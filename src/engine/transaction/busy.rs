@@ -74,7 +74,10 @@ impl Core {
                 _ if matches!(transaction.work, Work::Batch { .. }) => true,
                 _ if transaction.is_split() => is_stuck,
                 Some(Continuation::Insertion(
-                    ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Watch(..),
+                    ShardsTask::Plan(..)
+                    | ShardsTask::Filtered(..)
+                    | ShardsTask::Exec(_)
+                    | ShardsTask::Watch(..),
                 )) => is_stuck,
                 _ => false,
             }
@@ -278,7 +281,9 @@ impl Core {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, exec.command);
             }
-            Some(Continuation::Insertion(ShardsTask::Plan(command, ..))) => {
+            Some(Continuation::Insertion(
+                ShardsTask::Plan(command, ..) | ShardsTask::Filtered(command, _),
+            )) => {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);
             }

@@ -54,7 +54,10 @@ impl Core {
         };
         let is_command = matches!(
             task,
-            ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Watch(..)
+            ShardsTask::Plan(..)
+                | ShardsTask::Filtered(..)
+                | ShardsTask::Exec(_)
+                | ShardsTask::Watch(..)
         );
         match self.run_task(connection, task, held) {
             // Like any local command, it is logged at the end of the round.
@@ -329,7 +332,11 @@ impl Core {
             connection.unlogged.exclusive_round = self.cx.round.number();
         }
         // EXEC makes this check itself.
-        if let Plan(command, _, args) | Watch(command, args) | Restore(command, args, _) = &step {
+        if let Plan(command, _, args)
+        | ShardsTask::Filtered(command, args)
+        | Watch(command, args)
+        | Restore(command, args, _) = &step
+        {
             connection.state.end_wait(Awaited::Task);
             let args = args.args(connection.client.caller());
             if self
@@ -340,7 +347,7 @@ impl Core {
             }
         }
         match step {
-            ShardsTask::Plan(command, plan, args) => {
+            ShardsTask::Plan(command, _, ref args) | ShardsTask::Filtered(command, ref args) => {
                 let start = connection.output.buffer().len();
                 let args = args.args(connection.client.caller());
                 if is_shown_when_run(&self.cx, command) {
@@ -349,9 +356,15 @@ impl Core {
                 if self.cx.restrictions.notes_reads {
                     note_read_of(&self.cx, connection, command, &args, &held);
                 }
-                let plan = guarded(plan, &held[0], &connection.client, command, &args);
-                let out = connection.output.buffer();
-                self.execute_plan(&mut shard_refs(&mut held), command, plan, &args, out);
+                let (client, out) = (&connection.client, connection.output.buffer());
+                match step {
+                    // The client's permissions may have changed while it waited for the shards.
+                    Plan(_, plan, _) if command.filtered_for(client).is_none() => {
+                        let plan = guarded(plan, &held[0], client, command, &args);
+                        self.execute_plan(&mut shard_refs(&mut held), command, plan, &args, out);
+                    }
+                    _ => self.run_held_for(client, &mut held, command, &args, out),
+                }
                 self.cx
                     .counters_of(command)
                     .cross_shard

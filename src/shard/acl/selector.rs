@@ -31,6 +31,12 @@ impl Need {
         write: false,
     };
 
+    /// Only the key's name or existence is revealed, for which any permission will do.
+    pub(super) const NAME: Need = Need {
+        read: false,
+        write: false,
+    };
+
     fn is_met_by(self, granted: Need) -> bool {
         (granted.read || !self.read) && (granted.write || !self.write)
     }

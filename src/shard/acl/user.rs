@@ -357,15 +357,33 @@ impl User {
 
     /// Whether any of its selectors lets it read this key in this database, whatever the command.
     pub fn may_read_key(&self, db: u32, key: &[u8]) -> bool {
+        self.allows_key(db, key, Need::READ)
+    }
+
+    /// Whether it may learn the name of this key: any of its selectors lets it read or write the key in this database.
+    pub fn may_see_key(&self, db: u32, key: &[u8]) -> bool {
+        self.allows_key(db, key, Need::NAME)
+    }
+
+    fn allows_key(&self, db: u32, key: &[u8], need: Need) -> bool {
         self.effective_selectors().any(|selector| {
-            selector.databases.allow(DatabaseNeed::One(db)) && selector.allows_key(key, Need::READ)
+            selector.databases.allow(DatabaseNeed::One(db)) && selector.allows_key(key, need)
         })
     }
 
     /// Whether one of its selectors lets it read every key in every database.
     pub fn may_read_all_keys(&self) -> bool {
+        self.allows_all_keys(Need::READ)
+    }
+
+    /// Whether one of its selectors lets it read or write every key in every database.
+    pub fn may_see_all_keys(&self) -> bool {
+        self.allows_all_keys(Need::NAME)
+    }
+
+    fn allows_all_keys(&self, need: Need) -> bool {
         self.effective_selectors().any(|selector| {
-            selector.databases.allow(DatabaseNeed::All) && selector.allows_all_keys(Need::READ)
+            selector.databases.allow(DatabaseNeed::All) && selector.allows_all_keys(need)
         })
     }
 

@@ -159,6 +159,18 @@ def test_a_resumed_script_has_the_current_permissions(server):
         assert size == ask(server, "SCARD", OUTPUT) == MEMBERS and b"no permissions" in error
 
 
+def test_a_resumed_scan_shows_no_key_that_has_become_forbidden(server):
+    ask(server, "ACL", "SETUSER", "writer", "on", "nopass", "+@all", "~*")
+    ask(server, "SET", "secret", 1)
+    with server.client() as writer:
+        writer.must("AUTH", "writer", "any")
+        listing = ("SCAN", 0, "COUNT", 100)
+        suspend(server, writer, [("SADD", OUTPUT, "late"), listing, ("MULTI",), listing, ("EXEC",)])
+        ask(server, "ACL", "SETUSER", "writer", "resetkeys", f"~{OUTPUT}", f"~{INPUT}")
+        ask(server, "CLIENT", "UNPAUSE")
+        assert "secret" not in repr(replies(writer, 6))
+
+
 def test_the_waiting_requests_of_a_deleted_user_do_not_run(server):
     ask(server, "ACL", "SETUSER", "writer", "on", "nopass", "+@all", "~*")
     with server.client() as writer:

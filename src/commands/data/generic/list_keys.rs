@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use slotwise_dispatch::query::{BeginFn, Origin, Outcome, Phase, Slice, Task};
+use slotwise_dispatch::query::{BeginFn, Origin, Outcome, Phase, Reader, Slice, Task};
 use slotwise_foundation::base::glob;
 use slotwise_foundation::base::number::format_u64;
 use slotwise_foundation::resp::request::Args;
@@ -26,6 +26,8 @@ struct Request {
     /// The number of keys after which it stops.
     count: u64,
     may_yield: bool,
+    /// The client's permissions.
+    reader: Reader,
 }
 
 /// The names from one shard.
@@ -60,7 +62,7 @@ struct ListKeys {
     part: Part,
 }
 
-pub(super) fn keys(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+pub(super) fn keys(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     Ok(list(Request {
         db: args.db(),
         pattern: Some(args.get(1)).filter(|it| *it != b"*").map(Arc::from),
@@ -68,17 +70,18 @@ pub(super) fn keys(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Ou
         cursor: None,
         count: u64::MAX,
         may_yield: true,
+        reader: origin.reader.clone(),
     }))
 }
 
 /// The query for a SCAN whose COUNT makes it long.
 pub(super) fn long_scan(args: &Args<'_>) -> Option<BeginFn> {
-    (filter(args).ok()?.count >= job::LONG_ELEMENTS as u64).then_some(scan)
+    (filter(args, &Reader::default()).ok()?.count >= job::LONG_ELEMENTS as u64).then_some(scan)
 }
 
-fn scan(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+fn scan(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     let cursor = cursor_of(args.get(1)).ok_or(ErrorReply::INVALID_CURSOR)?;
-    let filter = filter(args)?;
+    let filter = filter(args, &origin.reader)?;
     Ok(list(Request {
         db: args.db(),
         pattern: filter.pattern.map(Arc::from),
@@ -86,6 +89,7 @@ fn scan(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
         cursor: Some(cursor),
         count: filter.count,
         may_yield: true,
+        reader: origin.reader.clone(),
     }))
 }
 
@@ -194,7 +198,9 @@ impl Task for ListKeys {
         let must_stop = |visited| visited >= request.count || request.may_yield && slice.is_over();
         let next = listing.advance(&shard.keyspace, must_stop, |name| {
             let pattern = request.pattern.as_ref();
-            if pattern.is_none_or(|pattern| glob::matches(pattern, name, false)) {
+            if pattern.is_none_or(|pattern| glob::matches(pattern, name, false))
+                && request.reader.may_see(name)
+            {
                 part.push(name);
             }
         });

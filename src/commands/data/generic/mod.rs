@@ -7,6 +7,7 @@
 //! - `migrate.rs`: MIGRATE: keys to another server, which has them before they are gone here
 //! - `moves.rs`: taking a value to another key or another database: RENAME, RENAMENX, COPY, MOVE
 //! - `object.rs`: what a key holds: TYPE and OBJECT
+//! - `random_permitted_key.rs`: RANDOMKEY for a client that may not see all keys
 //! - `scan.rs`: looking through the keyspace: SCAN and RANDOMKEY; `list_keys.rs` runs KEYS and a long SCAN
 //! - `sort.rs`: SORT and SORT_RO
 //! - `wait.rs`: WAIT and WAITAOF: until replicas, or disks, have what this client has written
@@ -21,6 +22,7 @@ mod list_keys;
 mod migrate;
 mod moves;
 mod object;
+mod random_permitted_key;
 pub(crate) mod scan;
 mod sort;
 mod wait;

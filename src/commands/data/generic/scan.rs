@@ -7,10 +7,13 @@
 //! shard's index. Only the call that begins goes on from shard to shard. So every cursor names a slot of the shard that must go on, [`cursor_slot`] is all that routing needs
 //! to know, and no state is kept between calls. Redis's guarantee holds because it holds in each table: a key that is
 //! there all the time is shown, whatever grows or shrinks meanwhile.
+//!
+//! A key that the client may neither read nor write is treated like one that does not match the pattern.
 
 use crate::data::scan::reversed;
+use slotwise_dispatch::query::Reader;
 use slotwise_dispatch::spec::{
-    Acl, Argument, ArgumentKind, Arity, Command, Docs, Extent, Flags, Group, Run, Scope,
+    Acl, Argument, ArgumentKind, Arity, Command, Docs, Extent, Filtered, Flags, Group, Run, Scope,
 };
 use slotwise_foundation::base::glob;
 use slotwise_foundation::base::number::{format_u64, parse_i64};
@@ -55,6 +58,7 @@ pub(super) const SCAN: Command = Command {
         ..Docs::PLAIN
     },
     run: Run::Plan(scan, Extent::OrQuery(scan_scope, long_scan)),
+    filtered: Some(Filtered::Plan(scan_for)),
     ..Command::PLAIN
 };
 
@@ -97,6 +101,7 @@ pub(super) const RANDOMKEY: Command = Command {
         ..Docs::PLAIN
     },
     run: Run::whole(randomkey),
+    filtered: Some(Filtered::Query(super::random_permitted_key::begin)),
     ..Command::PLAIN
 };
 
@@ -163,13 +168,16 @@ pub struct Filter<'a> {
     pub count: u64,
     /// The command runs in a transaction or script.
     is_nested: bool,
+    /// The client's permissions.
+    reader: &'a Reader,
 }
 
 impl Filter<'_> {
-    /// Whether the name is one that is asked for.
+    /// Whether the name is one that is asked for, and that the client may see.
     fn takes_name(&self, entry: &KeyEntry) -> bool {
         self.pattern
             .is_none_or(|pattern| glob::matches(pattern, entry.key(), false))
+            && self.reader.may_see(entry.key())
     }
 
     /// Whether the type is the one that is asked for.
@@ -179,13 +187,14 @@ impl Filter<'_> {
     }
 }
 
-pub(super) fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
-    filter_with(args, |_| Err(ErrorReply::SYNTAX))
+pub(super) fn filter<'a>(args: &Args<'a>, reader: &'a Reader) -> Result<Filter<'a>, ErrorReply> {
+    filter_with(args, reader, |_| Err(ErrorReply::SYNTAX))
 }
 
 /// Parses SCAN's options. `other` gets the index of each option that SCAN does not have.
 pub(crate) fn filter_with<'a>(
     args: &Args<'a>,
+    reader: &'a Reader,
     mut other: impl FnMut(usize) -> Result<(), ErrorReply>,
 ) -> Result<Filter<'a>, ErrorReply> {
     let mut filter = Filter {
@@ -193,6 +202,7 @@ pub(crate) fn filter_with<'a>(
         type_name: None,
         count: COUNT,
         is_nested: args.caller.deny_blocking,
+        reader,
     };
     let mut at = 2;
     while at < args.len() {
@@ -241,11 +251,20 @@ impl Shown {
     }
 }
 
+fn scan(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+    scan_for(shards, args, &Reader::default(), reply)
+}
+
 /// The first call goes on to the next shard while keys are wanted, so that a database with fewer keys than that is
 /// shown whole by one call, as applications and tests of small data sets rely on.
-fn scan(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn scan_for(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reader: &Reader,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
     let cursor = cursor_of(args.get(1)).ok_or(ErrorReply::INVALID_CURSOR)?;
-    let filter = filter(args)?;
+    let filter = filter(args, reader)?;
     let mut shown = Shown::new(&filter);
     let mut next = cursor;
     for shard in shards
@@ -346,7 +365,7 @@ fn may_expire(shard: &Shard, is_nested: bool) -> bool {
 }
 
 /// Visits about `count` keys of the shard from `cursor` on; gives the next cursor and how many it were.
-fn walk(
+pub(super) fn walk(
     shard: &Shard,
     db: usize,
     cursor: u64,

@@ -22,14 +22,15 @@ use slotwise_foundation::base::slot::{self, SLOTS, Slot};
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
-use slotwise_shard::Shard;
 use slotwise_shard::mesh::control_message::{ClusterAsk, ControlAsk, Replicated};
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::{Shard, Shards};
 
 pub use migration::deleted_slots;
 
 use slotwise_dispatch::client::{Context, Step};
 use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::query::Reader;
 use slotwise_dispatch::spec::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -143,6 +144,28 @@ fn get_keys_in_slot(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
+    list_keys_in_slot(shard, args, &Reader::default(), reply)
+}
+
+/// GETKEYSINSLOT for a client that may not see all keys. It holds all shards.
+fn get_permitted_keys_in_slot(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reader: &Reader,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    // Any shard can refuse an invalid slot.
+    let slot = slot_in(args, ErrorReply::INVALID_SLOT_OR_KEYS).unwrap_or(0);
+    let owner = shards.iter_mut().find(|shard| shard.has_slot(slot));
+    list_keys_in_slot(owner.expect("each slot has a shard"), args, reader, reply)
+}
+
+fn list_keys_in_slot(
+    shard: &Shard,
+    args: &Args<'_>,
+    reader: &Reader,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
     in_cluster(&shard.config)?;
     let number = parse::integer(args, 2)?;
     let most = parse::integer(args, 3)?;
@@ -151,8 +174,9 @@ fn get_keys_in_slot(
     let (Some(slot), Some(most)) = (slot, most) else {
         return Err(ErrorReply::INVALID_SLOT_OR_KEYS);
     };
-    let mut keys = shard.keys_of_slot(slot as Slot, most);
+    let mut keys = shard.keys_of_slot(slot as Slot, most, |key| reader.may_see(key));
     let deleted = shard.pending_deletions(slot as Slot);
+    let deleted = deleted.filter(|key| reader.may_see(key));
     keys.extend(deleted.take(most - keys.len()).map(Box::from));
     reply.array(keys.len());
     for key in &keys {

@@ -9,8 +9,9 @@ use std::sync::{Arc, LazyLock};
 use crate::data::generic::scan::{Shown, filter_with, scan_slot};
 use slotwise_cluster::SlotMap;
 use slotwise_cluster::route::{self, Presence, Request};
+use slotwise_dispatch::query::Reader;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Filtered, Flags, Group, KeySpec, Run,
 };
 use slotwise_foundation::base::hash::hash;
 use slotwise_foundation::base::number::parse_i64;
@@ -49,7 +50,8 @@ pub(super) const CLUSTERSCAN: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::whole(clusterscan),
+    run: Run::whole(|shards, args, reply| clusterscan(shards, args, &Reader::default(), reply)),
+    filtered: Some(Filtered::Plan(clusterscan)),
     ..Command::PLAIN
 };
 
@@ -126,11 +128,12 @@ fn check_route(shard: &Shard, args: &Args<'_>) -> Result<Arc<SlotMap>, ErrorRepl
 fn clusterscan(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
+    reader: &Reader,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     in_cluster(&shards.any().config)?;
     let mut named = None;
-    let mut filter = filter_with(args, |at| {
+    let mut filter = filter_with(args, reader, |at| {
         if !args.is(at, "SLOT") || named.is_some() {
             return Err(ErrorReply::SYNTAX);
         }

@@ -1,7 +1,7 @@
 //! CLUSTER's subcommands as COMMAND shows them.
 
 use slotwise_dispatch::spec::{
-    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Merge, Reveals, Run,
+    Acl, Argument, Arity, Behavior, Command, Docs, Filtered, Flags, Group, Merge, Reveals, Run,
 };
 
 use super::migration::{
@@ -251,6 +251,7 @@ pub(super) const CLUSTER: Command = Command {
                 part: get_keys_in_slot,
                 merge: Merge::With(super::reply_of_slot_owner),
             },
+            filtered: Some(Filtered::Plan(super::get_permitted_keys_in_slot)),
             ..Command::PLAIN
         },
         GETSLOTMIGRATIONS,
