@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::data_file::{self, copy_access};
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::config::Config;
@@ -23,7 +24,7 @@ use slotwise_store::persistence::aof::hold::{Held, hold_for_repair};
 use slotwise_store::persistence::aof::journal::Replay;
 use slotwise_store::persistence::aof::manifest::Manifest;
 use slotwise_store::persistence::file::directory_of;
-use slotwise_store::persistence::output_file::{OutputFile, copy_access};
+use slotwise_store::persistence::output_file::OutputFile;
 
 use super::choice::own_manifest;
 use super::foreign::log_corrupt_tail;
@@ -162,11 +163,11 @@ impl Mend {
             // The server may run as another user.
             copy_access(
                 &self.path.with_file_name(&model.name),
-                &fs::File::create(&self.path)?,
+                &data_file::create(&self.path)?,
             )?;
         }
         if self.loses_writes {
-            copy_access(&self.path, &fs::File::create(repair_marker(&self.path))?)?;
+            copy_access(&self.path, &data_file::create(&repair_marker(&self.path))?)?;
         }
         sys::sync_directory(directory_of(&self.path))?;
         // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.

@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::data_file::{self, copy_access};
 use slotwise_foundation::base::module::Module;
 use slotwise_foundation::base::sys::is_open_elsewhere;
 use slotwise_foundation::config::{Config, SnapshotFiles};
@@ -21,7 +22,7 @@ use slotwise_store::persistence::aof::redis_set;
 use slotwise_store::persistence::aof::taken::files_of_redis;
 use slotwise_store::persistence::compression::Compression;
 use slotwise_store::persistence::file::{Output, RealDisk, directory_of};
-use slotwise_store::persistence::output_file::{OutputFile, cannot_write, copy_access};
+use slotwise_store::persistence::output_file::{OutputFile, cannot_write};
 use slotwise_store::persistence::parts::{self, Origin};
 use slotwise_store::persistence::rdb::{Dialect, Usage};
 use slotwise_store::persistence::snapshot::{self, About, Header};
@@ -97,7 +98,7 @@ pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<W
     // Before OUT is created: Redis would start from an empty directory without complaint.
     let (mut recovered, scripts) = source.load()?;
     let failed = |error: io::Error| format!("Can't write in '{}': {error}", out.display());
-    fs::create_dir_all(&logs).map_err(failed)?;
+    data_file::create_directories(&logs).map_err(failed)?;
     let _lock = lock_link_target(&snapshot, out, replace)?;
     let mut manifest = OutputFile::replacing(&logs.join(format!("{}.manifest", names.log)), None)?;
     let model = parts::all(&snapshot)

@@ -2,10 +2,11 @@
 //!
 //! A cluster node keeps them until it has compared its data with its replicas', however often it restarts before that.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::check::repair_marker;
+use slotwise_foundation::base::data_file;
 use slotwise_foundation::base::sys::sync_directory;
 use slotwise_store::persistence::file::directory_of;
 
@@ -24,8 +25,8 @@ pub fn is_incomplete(manifest: &Path) -> bool {
 /// Records that the AOF may lack writes. At startup this must precede recovery, which removes the signs of a power failure.
 pub fn mark_incomplete(manifest: &Path) {
     let directory = directory_of(manifest);
-    let marked = fs::create_dir_all(directory)
-        .and_then(|()| File::create(incomplete_marker(manifest)))
+    let marked = data_file::create_directories(directory)
+        .and_then(|()| data_file::create(&incomplete_marker(manifest)))
         .and_then(|_| sync_directory(directory));
     if let Err(error) = marked {
         log::warn!("Can't record that the AOF may lack the last writes: {error}");

@@ -7,7 +7,7 @@
 //! Sizes can be compared only within one run, since a new AOF begins with generation 1 again. So each run writes a random number
 //! to both the watermark and a marker in the AOF's directory.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -17,6 +17,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::choice::{Places, own_manifest};
 use slotwise_cluster::lossless::policy::DataPosition;
 use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::base::data_file;
 use slotwise_foundation::base::sys::{entropy, sync_directory};
 use slotwise_foundation::config::Config;
 use slotwise_store::persistence::file::{directory_of, opened};
@@ -148,7 +149,7 @@ impl Watermark {
         }
         let mut bytes = [HEADER, &borsh::to_vec(self)?].concat();
         bytes.extend(crc64(&bytes).to_le_bytes());
-        let mut options = OpenOptions::new();
+        let mut options = data_file::options();
         options.write(true).create(true).truncate(false);
         let mut file = opened(|| options.open(path(config)))?;
         // An earlier call may have written the same content without syncing it.
@@ -189,7 +190,7 @@ fn marker_text(run: u32) -> String {
 /// Durably marks the AOF as this run's.
 fn write_marker(config: &Config) -> io::Result<()> {
     let path = marker_path(config);
-    let mut file = opened(|| File::create(&path))?;
+    let mut file = opened(|| data_file::create(&path))?;
     file.write_all(marker_text(*RUN).as_bytes())?;
     file.sync_data()?;
     drop(file);

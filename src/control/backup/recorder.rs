@@ -1,6 +1,5 @@
 //! Writes a full sync to the base file of a backup, and the replication stream to its incremental file.
 
-use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -9,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::data_file;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
 use slotwise_foundation::resp::request::Args;
@@ -146,7 +146,7 @@ impl Recorder {
     }
 
     fn write_base(&mut self, path: &Path, mark: &[u8]) -> io::Result<()> {
-        let mut file = opened(|| File::create(path))?;
+        let mut file = opened(|| data_file::create(path))?;
         // The last bytes are held back, because they could be the mark.
         while self.input != mark {
             self.receive()?;
@@ -159,7 +159,7 @@ impl Recorder {
 
     /// Writes the stream after `offset`, at which `db` is selected, until it is sealed.
     fn write_stream(&mut self, path: &Path, (mut offset, db): (u64, u64)) -> io::Result<()> {
-        let mut file = BufWriter::with_capacity(READ_BYTES, opened(|| File::create(path))?);
+        let mut file = BufWriter::with_capacity(READ_BYTES, opened(|| data_file::create(path))?);
         write!(
             file,
             "*2\r\n$6\r\nSELECT\r\n${}\r\n{db}\r\n",

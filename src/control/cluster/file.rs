@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::data_file::{self, Access};
 use slotwise_foundation::base::sys::{is_disk_full, sync_directory};
 
 /// The spare has room for twice the content, in multiples of this.
@@ -41,7 +42,7 @@ impl LockedFile {
     /// Opens the file, creating it if necessary, and locks it. Returns its text as well.
     pub fn open(path: &Path) -> Result<(LockedFile, Vec<u8>), String> {
         let shown = path.display();
-        let file = OpenOptions::new()
+        let file = data_file::options()
             .read(true)
             .append(true)
             .create(true)
@@ -86,6 +87,7 @@ impl LockedFile {
         let (spare, old) = (sibling(path, "spare"), sibling(path, "spare-next"));
         let mut file = OpenOptions::new().write(true).open(&spare)?;
         file.try_lock().map_err(io::Error::from)?;
+        let _ = data_file::copy_access(path, &file); // saving matters more, and the spare is not public
         file.write_all(bytes)?;
         file.set_len(bytes.len() as u64)?;
         file.sync_all()?;
@@ -105,7 +107,7 @@ impl LockedFile {
         let directory = path.parent().unwrap_or(path);
         let temporary = sibling(path, &format!("tmp-{}", std::process::id()));
         let written = (|| {
-            let mut file = File::create(&temporary)?;
+            let mut file = data_file::create_with(&temporary, Access::Like(path))?;
             file.try_lock().map_err(io::Error::from)?;
             file.write_all(bytes)?;
             file.sync_all()?; // otherwise a power loss could leave an empty file
@@ -139,7 +141,7 @@ fn sibling(path: &Path, suffix: &str) -> PathBuf {
 
 /// Creates or extends the spare of a file with `length` bytes.
 fn reserve_spare(path: &Path, length: usize) -> io::Result<()> {
-    let mut spare = OpenOptions::new()
+    let mut spare = data_file::options()
         .append(true)
         .create(true)
         .open(sibling(path, "spare"))?;

@@ -12,6 +12,7 @@
 //! - `collate.rs`: texts in the order of a language: what SORT with ALPHA compares by (`locale-collate`)
 //! - `control_group.rs`: the limits that control groups put on this process
 //! - `crc64.rs`: CRC-64 with the Jones polynomial: the checksum of snapshots and DUMP payloads
+//! - `data_file.rs`: creates data files and directories that other users cannot read
 //! - `fault.rs`: faults in machine code (a bad address, a bad instruction, a division by zero), and SIGABRT
 //! - `geo.rs`: points on the globe as integers of 52 bits, distances between them, and the cells that cover an area
 //! - `glob.rs`: glob patterns as KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET read them
@@ -60,6 +61,7 @@ pub mod clock;
 pub mod collate;
 pub mod control_group;
 pub mod crc64;
+pub mod data_file;
 pub mod fault;
 pub mod geo;
 pub mod glob;

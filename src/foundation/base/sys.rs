@@ -163,8 +163,9 @@ fn cpu_ns(clock: libc::clockid_t) -> u64 {
 }
 
 /// Replaces a file's content so that a crash leaves the old one or the new one whole: a temporary file beside it, fsync,
-/// rename, fsync of the directory.
+/// rename, fsync of the directory. The file keeps its permissions.
 pub fn replace_file(path: &std::path::Path, content: &[u8]) -> std::io::Result<()> {
+    use super::data_file::{self, Access};
     use std::io::Write;
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -174,11 +175,8 @@ pub fn replace_file(path: &std::path::Path, content: &[u8]) -> std::io::Result<(
     temporary.push(format!(".{}.tmp", std::process::id()));
     let temporary = std::path::PathBuf::from(temporary);
     let written = (|| {
-        let mut file = std::fs::File::create(&temporary)?;
+        let mut file = data_file::create_with(&temporary, Access::Like(path))?;
         file.write_all(content)?;
-        if let Ok(known) = std::fs::metadata(path) {
-            file.set_permissions(known.permissions())?;
-        }
         file.sync_all()?;
         std::fs::rename(&temporary, path)?;
         sync_directory(directory)

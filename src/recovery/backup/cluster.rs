@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::data_file;
 use slotwise_foundation::base::slot::SLOTS;
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_store::persistence::compression::Compression;
@@ -67,7 +68,7 @@ pub fn back_up_cluster(
     if served < SLOTS {
         log::warn!("Warning: only {served} of {SLOTS} hash slots are assigned to a node.");
     }
-    fs::create_dir_all(out)
+    data_file::create_directories(out)
         .map_err(|error| format!("Can't create '{}': {error}", out.display()))?;
     let outcome = write(seed, access, &primaries, out, compression, progress);
     if outcome.is_err() && !existed {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::export::{Names, lock, refuse_if_open};
 use crate::inspect::snapshot_names;
 use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::data_file;
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_foundation::base::sys::sync_directory;
 use slotwise_foundation::config::Config;
@@ -47,7 +48,7 @@ impl Destination {
     ) -> Result<Destination, String> {
         let failed = |error| format!("Can't write in '{}': {error}", directory.display());
         let was_created = !directory.exists();
-        fs::create_dir_all(directory).map_err(failed)?;
+        data_file::create_directories(directory).map_err(failed)?;
         let mut locks = vec![lock(directory)?];
         let mut existing = Vec::new();
         for target in targets {
@@ -112,7 +113,9 @@ impl Destination {
         // The server must be able to read the file, and it usually runs as the directory's owner.
         if file.uid() == 0 || (superseded.is_none() && directory.uid() != 0) {
             let group = model.is_none().then_some(directory.gid());
-            let _ = lchown(output.path(), Some(directory.uid()), group); // only root may change owners
+            // Only root may change owners. Another user may still give the file to the directory's group, which can read it.
+            let _ = lchown(output.path(), Some(directory.uid()), group)
+                .or_else(|_| lchown(output.path(), None, group));
         }
         let file = metadata(output.path())?;
         if !has_owner && file.uid() != directory.uid() && file.mode() & 0o044 == 0 {
@@ -136,7 +139,13 @@ impl Destination {
                 .map_err(|error| format!("Can't update '{}': {error}", self.marker.display()))
         };
         if !self.marker.exists() {
-            sync(File::create_new(&self.marker).map(drop))?;
+            sync(
+                data_file::options()
+                    .write(true)
+                    .create_new(true)
+                    .open(&self.marker)
+                    .map(drop),
+            )?;
         }
         for aside in &asides {
             self.move_aside(aside).map_err(|error| {
@@ -162,7 +171,7 @@ impl Destination {
 
     fn move_aside(&self, aside: &Path) -> io::Result<()> {
         let parent = directory_of(aside);
-        fs::create_dir(aside)?;
+        data_file::create_directory(aside)?;
         for path in self.existing.iter().filter(|it| directory_of(it) == parent) {
             fs::rename(path, aside.join(path.file_name().unwrap_or_default()))?;
         }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use super::aof::log::Growing;
 use super::file::{Disk, Output, RandomAccess};
+use slotwise_foundation::base::data_file::Access;
 
 /// A disk in memory, on which the operation number `fails_at` fails.
 #[derive(Clone, Default)]
@@ -88,7 +89,7 @@ impl Disk for FaultyDisk {
         Ok(Box::new(FaultyFile(self.clone(), path.into())))
     }
 
-    fn grow(&self, path: &Path) -> io::Result<Box<dyn Growing>> {
+    fn grow(&self, path: &Path, _: Access<'_>) -> io::Result<Box<dyn Growing>> {
         self.operation()?;
         self.files
             .lock()

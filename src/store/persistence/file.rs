@@ -11,6 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::aof::hold::{self, Held};
 use super::aof::log::{AppendFile, Growing};
+use slotwise_foundation::base::data_file::{self, Access};
 use slotwise_foundation::base::sys;
 
 /// A growing file is synced each time this many bytes are written (`rdb-save-incremental-fsync`), so that the last fsync is
@@ -57,10 +58,15 @@ impl RandomAccess for fs::File {
 
 /// The disk operations that this room needs.
 pub trait Disk: Send + Sync {
-    /// Creates a file, or empties an existing one.
+    /// Creates a file with the default permissions, or empties an existing one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn Output>>;
+    /// The same with other permissions.
+    fn create_with(&self, path: &Path, access: Access<'_>) -> io::Result<Box<dyn Output>> {
+        let _ = access; // a simulated disk has no permissions
+        self.create(path)
+    }
     /// Creates a file to append to. An existing file of that name is not valid, and is replaced.
-    fn grow(&self, path: &Path) -> io::Result<Box<dyn Growing>>;
+    fn grow(&self, path: &Path, access: Access<'_>) -> io::Result<Box<dyn Growing>>;
     /// Opens an existing file to overwrite parts of it.
     fn overwrite(&self, path: &Path) -> io::Result<Box<dyn RandomAccess>>;
     /// Creates a directory unless it exists. It is on disk when this returns, even if another process has created it.
@@ -133,19 +139,15 @@ impl Output for fs::File {
 
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn Output>> {
-        Ok(Box::new(opened(|| fs::File::create(path))?))
+        Ok(Box::new(opened(|| data_file::create(path))?))
     }
 
-    fn grow(&self, path: &Path) -> io::Result<Box<dyn Growing>> {
-        let open = || {
-            let options = || {
-                fs::OpenOptions::new()
-                    .append(true)
-                    .create_new(true)
-                    .open(path)
-            };
-            opened(options)
-        };
+    fn create_with(&self, path: &Path, access: Access<'_>) -> io::Result<Box<dyn Output>> {
+        Ok(Box::new(opened(|| data_file::create_with(path, access))?))
+    }
+
+    fn grow(&self, path: &Path, access: Access<'_>) -> io::Result<Box<dyn Growing>> {
+        let open = || opened(|| data_file::create_for_appending(path, access));
         let file = match open() {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 fs::remove_file(path)?;
@@ -163,7 +165,7 @@ impl Disk for RealDisk {
     }
 
     fn make_directory(&self, path: &Path) -> io::Result<()> {
-        match fs::create_dir(path) {
+        match data_file::create_directory(path) {
             // It may have been created by a process that was killed before it could sync it.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             made => made?,
@@ -275,7 +277,7 @@ pub fn remove_temporaries(directory: &Path) {
     }
 }
 
-/// Writes a file that replaces `path` when it is complete. After an error the old file is unchanged, and the new one is
+/// Writes a file that replaces `path` when it is complete, and has its permissions. After an error the old file is unchanged, and the new one is
 /// removed. `incremental` syncs it every [`SYNC_EVERY`] bytes.
 pub fn replace(
     disk: &dyn Disk,
@@ -297,7 +299,8 @@ pub(super) fn replace_by(
 ) -> io::Result<()> {
     let directory = directory_of(path);
     let result = (|| {
-        let mut output = Syncing::new(disk.create(temporary)?, incremental);
+        let file = disk.create_with(temporary, Access::Like(path))?;
+        let mut output = Syncing::new(file, incremental);
         write(&mut output)?;
         output.sync()?;
         disk.rename(temporary, path).map_err(|error| {

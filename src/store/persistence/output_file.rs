@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -14,6 +13,7 @@ use super::compression::{Compression, Encoder};
 use super::file::{Output, RealDisk, directory_of};
 use super::parts;
 use super::streams::{self, follow_links, is_stream};
+use slotwise_foundation::base::data_file::{self, Access, copy_access};
 use slotwise_foundation::base::sys;
 
 /// The temporary names that this process has used.
@@ -82,11 +82,18 @@ impl OutputFile {
         if let Ok(mut paths) = TEMPORARIES.lock() {
             paths.push(temporary.clone());
         }
-        let mode = if is_private { 0o600 } else { 0o666 };
-        let mut options = File::options();
-        let file = options.write(true).create_new(true).mode(mode);
+        let access = if is_private {
+            Access::Private
+        } else {
+            Access::Default
+        };
+        let file = data_file::open(
+            File::options().write(true).create_new(true),
+            &temporary,
+            access,
+        );
         Ok(OutputFile {
-            file: (file.open(&temporary)).map_err(|error| cannot_write(target, &error))?,
+            file: file.map_err(|error| cannot_write(target, &error))?,
             target: target.to_owned(),
             temporary: Some(temporary),
             encoder: Encoder::None,
@@ -171,21 +178,4 @@ impl Drop for OutputFile {
 /// The message for an error in writing a file.
 pub fn cannot_write(path: &Path, error: &io::Error) -> String {
     format!("Can't write '{}': {error}", path.display())
-}
-
-/// Gives `file` the owner, group, mode and ACL of `model`. Returns false if this process may not set that owner or group; a
-/// different group then gets no access.
-pub fn copy_access(model: &Path, file: &File) -> io::Result<bool> {
-    let (wanted, present) = (fs::metadata(model)?, file.metadata()?);
-    // Only what differs is set: some file systems support neither owners nor modes.
-    let has_group = wanted.gid() == present.gid() || fchown(file, None, Some(wanted.gid())).is_ok();
-    if has_group {
-        sys::copy_acl(model, file)?;
-    }
-    let mode = wanted.mode() & if has_group { 0o777 } else { 0o707 };
-    if mode != file.metadata()?.mode() & 0o777 {
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-    }
-    let has_owner = wanted.uid() == present.uid() || fchown(file, Some(wanted.uid()), None).is_ok();
-    Ok(has_owner && has_group)
 }

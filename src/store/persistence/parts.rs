@@ -26,6 +26,7 @@ use super::file::{
 use super::guard;
 use super::rdb::{Event, Limits, Reader};
 use super::snapshot_input::SnapshotInput;
+use slotwise_foundation::base::data_file::Access;
 use slotwise_foundation::base::number::{parse_i64, parse_u64};
 use slotwise_foundation::base::slot::SLOTS;
 use slotwise_foundation::base::sort::ColdSort;
@@ -45,6 +46,8 @@ pub struct Files {
     temporary: Vec<PathBuf>,
     named: Vec<PathBuf>,
     opened: usize,
+    /// A file of the previous snapshot, if there is one, whose permissions the new files get. It is looked up when the first is opened.
+    superseded: Option<Option<PathBuf>>,
 }
 
 impl Files {
@@ -88,6 +91,7 @@ impl Files {
             temporary,
             named,
             opened: 0,
+            superseded: None,
         }
     }
 
@@ -192,7 +196,9 @@ impl Files {
 
 impl Consumer for Files {
     fn open(&mut self, number: usize) -> io::Result<Box<dyn Output>> {
-        let output = self.disk.create(&self.temporary[number])?;
+        let superseded = self.superseded.get_or_insert_with(|| all(&self.path).pop());
+        let access = Access::like(superseded.as_deref());
+        let output = self.disk.create_with(&self.temporary[number], access)?;
         self.opened = self.opened.max(number + 1);
         Ok(output)
     }

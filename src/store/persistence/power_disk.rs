@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use crate::persistence::aof::log::Growing;
 use crate::persistence::file::{Disk, Output, RandomAccess};
 use slotwise_foundation::base::allocator::Allocation;
+use slotwise_foundation::base::data_file::Access;
 use slotwise_foundation::base::random::Random;
 
 const SECTOR: usize = 512;
@@ -424,7 +425,7 @@ impl Disk for PowerDisk {
         Ok(Box::new(PowerFile(self.clone(), inode, path.into())))
     }
 
-    fn grow(&self, path: &Path) -> io::Result<Box<dyn Growing>> {
+    fn grow(&self, path: &Path, _: Access<'_>) -> io::Result<Box<dyn Growing>> {
         let inode = self.operation(false, |state| {
             if state.inode(path).is_ok() {
                 state.change(Change::Unlink(path.into()));

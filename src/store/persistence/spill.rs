@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::file::{Disk, Output};
+use slotwise_foundation::base::data_file::Access;
 
 /// Bytes read back at a time.
 const CHUNK: usize = 256 * 1024;
@@ -41,7 +42,9 @@ impl Spill {
         if !self.memory.is_empty() && self.memory.len() + bytes.len() > self.limit {
             let file = match &mut self.file {
                 Some(file) => file,
-                None => self.file.insert(self.disk.create(&self.path)?),
+                None => self
+                    .file
+                    .insert(self.disk.create_with(&self.path, Access::Private)?),
             };
             file.append(&self.memory)?;
             self.memory.clear();

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use super::manifest::{FileKind, FileName, Manifest, name_of};
 use crate::persistence::file::{Disk, RealDisk, directory_of, opened};
-use crate::persistence::output_file::copy_access;
 use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::data_file::{self, copy_access};
 use slotwise_foundation::base::sys::sync_directory;
 
 /// Truncates a log durably, after saving its end. If the disk has no space for that, it changes nothing.
@@ -43,7 +43,7 @@ fn save(log: &mut File, path: &Path, offset: u64, bytes: u64) -> io::Result<Path
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let prefix = FileName::of(path).map_or(&*name, |it| it.prefix);
     let target = path.with_file_name(format!("{prefix}.dropped"));
-    let mut out = opened(|| OpenOptions::new().append(true).create(true).open(&target))?;
+    let mut out = opened(|| data_file::options().append(true).create(true).open(&target))?;
     let before = out.metadata()?.len();
     let mut append = || {
         copy_access(path, &out)?;

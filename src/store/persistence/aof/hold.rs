@@ -5,11 +5,12 @@
 //! so this version also takes a shared lock on the directory: it and an earlier version keep each other out, whichever starts
 //! first.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
 use crate::persistence::file::opened;
+use slotwise_foundation::base::data_file;
 
 /// Bytes read of a lock file: the number of a process.
 const NUMBER_MAX: u64 = 20;
@@ -48,7 +49,7 @@ fn share_directory(directory: &Path) -> io::Result<File> {
 
 fn hold_set(directory: &Path, prefix: &str) -> io::Result<Option<File>> {
     let path = directory.join(format!("{prefix}.lock"));
-    let mut options = fs::OpenOptions::new();
+    let mut options = data_file::options();
     options.read(true).write(true).create(true).truncate(false);
     let mut file = match opened(|| options.open(&path)) {
         Ok(file) => file,
@@ -129,6 +130,8 @@ pub fn is_held(directory: &Path, prefix: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -3,10 +3,11 @@
 //! Unless `appendfsync` is `always`, the writes of that append are still acknowledged. If the process then dies, only this marker tells the
 //! next start that a replica may have more (`recovery/markers.rs`). It needs no fsync, since files are never trusted after a reboot.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use slotwise_foundation::base::data_file;
 
 /// See the module documentation.
 #[derive(Default)]
@@ -32,7 +33,7 @@ impl IncompleteMarker {
     pub fn create(&self) {
         let path = self.path().clone();
         // The control core also creates it, and logs a failure.
-        if path.is_some_and(|path| File::create(path).is_ok()) {
+        if path.is_some_and(|path| data_file::create(&path).is_ok()) {
             self.was_created.store(true, SeqCst);
         }
     }

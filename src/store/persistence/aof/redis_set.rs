@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use super::manifest::Taken;
 use super::taken::{files_of_redis, is_accounted_for};
 use crate::persistence::file::opened;
+use slotwise_foundation::base::data_file::{self, Access};
 use slotwise_foundation::base::number::{parse_i64, parse_u64};
 use slotwise_foundation::base::sys;
 use slotwise_foundation::base::words::{self, split};
@@ -140,7 +141,8 @@ pub fn create(
         opened(|| fs::copy(snapshot, logs.join(&base)))?;
         opened(|| File::open(logs.join(&base)))?.sync_all()?;
     }
-    opened(|| File::create(logs.join(&log)))?.sync_all()?;
+    opened(|| data_file::create_for_appending(&logs.join(&log), Access::Like(snapshot)))?
+        .sync_all()?;
     opened(|| sys::sync_directory(logs))?;
     let files = [logs.join(&base), logs.join(&log)];
     Ok((files, manifest_text(&base, &log, number)))

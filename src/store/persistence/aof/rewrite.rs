@@ -14,6 +14,7 @@ use crate::persistence::Status;
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{Disk, Output, RealDisk, opened};
 use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::data_file::Access;
 use slotwise_foundation::config::{AppendFsync, Config};
 
 /// Numbers that one run of the server may use for its transactions and epochs.
@@ -213,8 +214,9 @@ impl Bases {
 
 impl Consumer for Bases {
     fn open(&mut self, number: usize) -> io::Result<Box<dyn Output>> {
+        let model = self.rewrite.as_ref().and_then(Rewrite::model);
         match self.path(number) {
-            Some(path) => self.disk.create(path),
+            Some(path) => self.disk.create_with(path, Access::like(model.as_deref())),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }

@@ -11,6 +11,7 @@ pub use place::{latest, newest};
 use std::cell::RefCell;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use super::manifest::{self, Durability, FileEntry, FileKind, Generation, Manifes
 use super::pending::PendingChanges;
 use crate::persistence::file::{self, Disk};
 use crate::persistence::parts;
+use slotwise_foundation::base::data_file::Access;
 
 /// A set of files and their directory.
 pub struct Set {
@@ -60,6 +62,15 @@ pub struct Rewrite {
     /// The directory to which the names of its files are relative.
     home: PathBuf,
     generation: Generation,
+}
+
+impl Rewrite {
+    /// The path of one of `logs`. They have inherited the permissions of the earlier files, and the bases get the same.
+    pub(super) fn model(&self) -> Option<PathBuf> {
+        let mut files = self.generation.files.iter();
+        let log = files.find(|file| file.kind == FileKind::Incremental)?;
+        Some(self.home.join(&log.name))
+    }
 }
 
 impl Set {
@@ -400,8 +411,23 @@ impl Set {
         Manifest::file_name(&self.prefix, generation, shard, sequence, kind)
     }
 
+    /// The listed file that grants the fewest permissions. New files get the same, so that they reveal nothing that it protects.
+    fn most_private_file(&self) -> Option<PathBuf> {
+        let with_permission_count = |path: PathBuf| {
+            let mode = fs::metadata(&path).ok()?.mode();
+            Some(((mode & 0o077).count_ones(), path))
+        };
+        let paths = self.files().map(|name| self.path(name));
+        let (_, path) = paths.filter_map(with_permission_count).min()?;
+        Some(path)
+    }
+
     fn open_all(&self, names: &[String]) -> io::Result<Vec<Box<dyn Growing>>> {
-        let open = |name: &String| self.disk.grow(&self.path(name));
+        let model = self.most_private_file();
+        let open = |name: &String| {
+            self.disk
+                .grow(&self.path(name), Access::like(model.as_deref()))
+        };
         let files = names.iter().map(open).collect::<io::Result<Vec<_>>>()?;
         self.disk.sync_directory(&self.directory)?;
         Ok(files)

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::format::{self, Address, SECTOR};
 use crate::persistence::file::{Disk, RandomAccess};
+use slotwise_foundation::base::data_file::Access;
 use slotwise_foundation::base::sys;
 
 /// Space is preallocated in writes of this size. Longer ones would get large pages in the cache, which each fsync has to scan.
@@ -67,7 +68,7 @@ impl JournalFiles {
     pub fn create(disk: &dyn Disk, first_log: &Path, sizes: Sizes) -> io::Result<Self> {
         let mut files = Vec::new();
         for path in format::paths(first_log) {
-            drop(disk.grow(&path)?); // replaces the file of an earlier journal
+            drop(disk.grow(&path, Access::Like(first_log))?); // replaces the file of an earlier journal
             let file = disk.overwrite(&path)?;
             file.write_at(&ZEROS, 0)?;
             file.sync()?;
