@@ -5,8 +5,9 @@
 #   SKIP_FIX_PERMS=1     changes no file's owner
 #   SKIP_DROP_PRIVS=1    also keeps the server running as root
 #   REDIS_ARGS=...       appends options to the server's command line, as in the Redis Stack images
-#   SLOTWISE_PASSWORD=   the password of a server or Sentinel, and the one that it gives its peers; ignored if empty
 #   --health-check       runs the image's health check instead
+#
+# The server reads SLOTWISE_PASSWORD itself, and also the options of REDIS_ARGS that its command line lacks.
 set -eu
 
 as_slotwise="setpriv --reuid slotwise --regid slotwise --clear-groups --"
@@ -34,8 +35,6 @@ health_check() {
 
 # A shell ignores SIGTERM as process 1. Otherwise it dies, and the container ends before the server has saved.
 supervise() {
-    [ -z "${REDIS_ARGS:-}" ] || warn "REDIS_ARGS takes effect only if the shell command passes it to the server."
-    [ -z "${SLOTWISE_PASSWORD:-}" ] || warn "SLOTWISE_PASSWORD takes effect only if the shell command passes it to the server."
     group=$$
     [ $$ != 1 ] || group="" # every process is ours, daemons included
     env --default-signal=INT,QUIT "$@" <&0 &
@@ -132,20 +131,6 @@ yes:*) [ -z "${REDIS_ARGS:-}" ] || warn "REDIS_ARGS does not apply to a Sentinel
     set +f
     ;;
 esac
-
-if [ -n "${SLOTWISE_PASSWORD:-}" ]; then
-    # Quoted as in a configuration file, with every byte escaped, so that no password is taken for an option.
-    password=\"$(printf %s "$SLOTWISE_PASSWORD" | od -An -v -tx1 | tr -d '\n' | sed 's/ /\\x/g')\"
-    set -- "$@" "--requirepass $password"
-    if [ -z "$is_sentinel" ]; then
-        set -- "$@" "--masterauth $password"
-    elif [ -f "$configuration" ]; then
-        primaries=$(sed -nE 's/^\s*sentinel\s+monitor\s+(\S+).*/\1/Ip' "$configuration")
-        set -f
-        for primary in $primaries; do set -- "$@" "--sentinel auth-pass $primary $password"; done
-        set +f
-    fi
-fi
 
 if [ "$(id -u)" != 0 ] || [ -n "${SKIP_DROP_PRIVS:-}" ]; then
     exec "$@"

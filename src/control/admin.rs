@@ -1,12 +1,13 @@
 //! Runs changes of the configuration and of the users one at a time, with their blocking steps on a worker.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use slotwise_foundation::base::pool::{Pending, Pool};
 use slotwise_foundation::config::Config;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreMessage};
 
+use super::config_files::ConfigSources;
 use super::context::Context;
 use super::core::Control;
 use super::title::ProcessTitle;
@@ -16,7 +17,7 @@ type Step = Box<dyn FnOnce(&mut Control) + Send>;
 
 /// The CONFIG and ACL commands in progress.
 pub(super) struct Admin {
-    config_file: Option<PathBuf>,
+    sources: Arc<ConfigSources>,
     title: Option<ProcessTitle>,
     worker: Pool,
     /// The next step of the change that waits for the worker.
@@ -26,9 +27,9 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub fn new(config_file: Option<PathBuf>, title: Option<ProcessTitle>) -> Self {
+    pub fn new(sources: Arc<ConfigSources>, title: Option<ProcessTitle>) -> Self {
         Admin {
-            config_file,
+            sources,
             title,
             worker: Pool::serial("admin"),
             running: None,
@@ -36,9 +37,9 @@ impl Admin {
         }
     }
 
-    /// The file that the configuration came from.
-    pub fn config_file(&self) -> Option<PathBuf> {
-        self.config_file.clone()
+    /// Where the configuration came from.
+    pub fn sources(&self) -> Arc<ConfigSources> {
+        self.sources.clone()
     }
 
     pub fn update_title(&mut self, config: &Config) {

@@ -15,13 +15,13 @@ use slotwise_store::persistence::aof::rewrite::durability;
 use slotwise_store::persistence::aof::set;
 
 use super::admin::Admin;
+use super::config_files::rewritten_config;
 use super::context::Context;
 use super::core::Control;
 use super::descriptors::Budget;
 use super::listen::Hosts;
 use super::tls::Renewed;
 use super::tls::load_tls;
-use super::users::user_lines;
 
 /// The core and ticket of a client's request.
 type Asker = (u16, u64);
@@ -29,6 +29,8 @@ type Asker = (u16, u64);
 /// A change whose blocking steps are done.
 struct Prepared {
     config: Config,
+    /// Whether the command names `requirepass`, even with the value that it already has.
+    sets_password: bool,
     tls: Option<Renewed>,
     /// The directive that changes the listeners, and the addresses of `bind`.
     listeners: Option<(&'static str, Hosts)>,
@@ -78,6 +80,9 @@ impl Control {
         prepared: Result<Prepared, SetError>,
         old_directory: Option<PathBuf>,
     ) {
+        let sets_password = prepared
+            .as_ref()
+            .is_ok_and(|prepared| prepared.sets_password);
         let config = prepared
             .and_then(|prepared| self.apply_to_listeners(prepared))
             .and_then(|config| self.with_oom_score(config));
@@ -97,12 +102,12 @@ impl Control {
         };
         let (before, now) = (durability(&self.cx.config), durability(&config));
         if before == now {
-            return self.commit_config(asker, config);
+            return self.commit_config(asker, config, sets_password);
         }
         let server = self.cx.server.clone();
         let record = move || note_durability(&server, now);
         self.admin.offload(&self.cx, record, move |control, ()| {
-            control.commit_config(asker, config)
+            control.commit_config(asker, config, sets_password)
         });
     }
 
@@ -141,7 +146,7 @@ impl Control {
     }
 
     /// Puts the new configuration in force.
-    fn commit_config(&mut self, asker: Asker, mut config: Config) {
+    fn commit_config(&mut self, asker: Asker, mut config: Config, sets_password: bool) {
         // The role may have changed while the worker was busy.
         if config.replicaof != self.cx.config.replicaof {
             config = config.with_primary(self.cx.config.replicaof.clone());
@@ -149,7 +154,9 @@ impl Control {
         let config = Arc::new(config);
         let old = std::mem::replace(&mut self.cx.config, config);
 
-        if old.requirepass != self.cx.config.requirepass {
+        // ACL SETUSER may have removed the password since it was last set, so the same value can be a change too.
+        let password = &self.cx.config.requirepass;
+        if old.requirepass != *password || sets_password && self.cx.users.contradict(password) {
             self.take_required_password();
         }
         super::logging::configure(&self.cx.config);
@@ -240,6 +247,7 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
         .iter()
         .find(|name| matches!(**name, "port" | "tls-port" | "bind"));
     Ok(Prepared {
+        sets_password: names.contains(&"requirepass"),
         tls: load_tls(&config, &names)?,
         listeners: rebinds.map(|name| (*name, Hosts::resolve(&config))),
         config,
@@ -248,19 +256,25 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
 
 /// CONFIG REWRITE.
 pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: bool) {
-    let (path, users) = (admin.config_file(), user_lines(cx));
-    let (server, config) = (cx.server.clone(), cx.config.clone());
+    let sources = admin.sources();
+    let (server, config, users) = (cx.server.clone(), cx.config.clone(), cx.users.clone());
     admin.save(cx, asker, move || {
-        let path = path.ok_or("ERR The server is running without a config file")?;
-        let failed = |error: &dyn std::fmt::Display| format!("ERR Rewriting config file: {error}");
-        let old = match std::fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(|error| failed(&error))?,
+        let file = sources.file.as_ref();
+        let file = file.ok_or("ERR The server is running without a config file")?;
+        let failed = |error: &dyn std::fmt::Display| {
+            // A Sentinel sends this command in a failover, and ignores the reply.
+            log::warn!("CONFIG REWRITE failed: {error}");
+            format!("ERR Rewriting config file: {error}")
         };
+        let old = file.read().map_err(|error| failed(&error))?;
+        let rewritten = rewritten_config(&sources, &old, &config, &users, all)
+            .map_err(|error| failed(&error))?;
         // Before the file names the new `dir`: the next start reads only what it finds there.
         let has_moved = relocate_aof(&server, &config).map_err(|error| failed(&error))?;
-        let text = slotwise_foundation::config::rewrite(&old, &config, &users, all);
-        sys::replace_file(&path, &text).map_err(|error| failed(&error))?;
+        sys::replace_file(&file.path, &rewritten.text).map_err(|error| failed(&error))?;
+        for warning in rewritten.warnings {
+            log::warn!("CONFIG REWRITE has saved the file, but {warning}.");
+        }
         if has_moved {
             let status = &server.persistence;
             status.log.rewrites.want(status.saves.under_way().is_some());

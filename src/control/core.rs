@@ -3,7 +3,6 @@
 //! Like a data core it sleeps in its own ring, which the sockets, the other cores and a timer wake.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -29,6 +28,7 @@ use super::balance::Balance;
 use super::cluster::is_setslot;
 use super::cluster::{Bus, ClusterBoot, FinalState};
 use super::config::{relocate_aof, rewrite_config};
+use super::config_files::ConfigSources;
 use super::context::Context;
 use super::context::PAUSE_SPREAD;
 use super::heartbeat::Heartbeat;
@@ -73,8 +73,8 @@ pub struct ControlParts {
     pub terminate: Arc<AtomicBool>,
     /// Set by SIGTERM and SIGINT.
     pub signals: [Arc<AtomicBool>; 2],
-    /// The file the configuration came from.
-    pub config_file: Option<PathBuf>,
+    /// Where the configuration came from.
+    pub sources: Arc<ConfigSources>,
     /// This node's part in its cluster or group.
     pub cluster: Option<ClusterBoot>,
     /// The CPUs that the shards share with other programs; none if each shard has a CPU of its own.
@@ -140,7 +140,7 @@ impl Control {
             memory_limit: MemoryLimit::new(),
             pruning: Pruning::new(),
             backup: Backup::default(),
-            admin: Admin::new(parts.config_file, parts.title),
+            admin: Admin::new(parts.sources, parts.title),
             terminate: parts.terminate,
             allocation: Allocation::of_this_thread(),
             held_before: 0,

@@ -28,6 +28,7 @@
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
 //! - `backup/`: the BACKUP command
 //! - `cluster/`: the cluster bus
+//! - `config_files/`: loading and saving the configuration file and the ACL file
 //! - `discovery/`: the Sentinel port of a standalone group's member
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what the Sentinel crate decides
@@ -39,6 +40,7 @@ mod backup;
 mod balance;
 mod cluster;
 mod config;
+mod config_files;
 mod context;
 mod core;
 pub mod descriptors;
@@ -61,12 +63,12 @@ mod window;
 
 pub use self::core::{Control, ControlParts};
 pub use cluster::{ClusterBoot, withdraw_proof};
+pub use config_files::{ConfigFile, ConfigSources, TakeLine, configured_users};
 pub use listen::{Listener, listen};
 pub use memory_limit::apply_memory_limit;
 pub use oom::OomScore;
 pub use sentinel::{SentinelFile, SentinelParts, SentinelProcess, sentinel_surroundings};
 pub use title::ProcessTitle;
-pub use users::{all_channels, load_users};
 
 #[cfg(test)]
 slotwise_foundation::prepare_unit_tests!(slotwise_dispatch::table::declare(&[

@@ -3,41 +3,25 @@
 use std::sync::Arc;
 
 use slotwise_dispatch::table::catalog;
-use slotwise_foundation::base::{sys, words};
 use slotwise_foundation::config::{ChannelDefault, Config};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::control_message::AclChange;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk};
 
-use super::context::Context;
+use super::config_files::{ConfigSources, reloaded_users, save_users};
 use super::core::Control;
 
 /// Whether new users may use all channels.
-pub fn all_channels(config: &Config) -> bool {
+pub(super) fn all_channels(config: &Config) -> bool {
     config.acl_pubsub_default == ChannelDefault::All
-}
-
-/// The users that `aclfile` holds, in place of `users`.
-///
-/// # Errors
-/// All that is wrong with the file, in one line.
-pub fn load_users(users: &Users, config: &Config) -> Result<Users, String> {
-    let Some(path) = &config.aclfile else {
-        return Ok(users.clone());
-    };
-    let shown = path.display().to_string();
-    let text = std::fs::read(path)
-        .map_err(|error| format!("Error loading ACLs, opening file '{shown}': {error}"))?;
-    let text = words::text_of(&text)
-        .map_err(|reason| format!("Error loading ACLs from '{shown}': {reason}"))?;
-    users.loaded(&text, &shown, all_channels(config), catalog())
 }
 
 /// Carries out a change. Returns the users that are in force afterwards, and the answer for the client.
 pub(super) fn changed_users(
     users: &Users,
     config: &Config,
+    sources: &ConfigSources,
     change: AclChange,
 ) -> Result<(Users, CoreAnswer), ErrorReply> {
     let all_channels = all_channels(config);
@@ -57,10 +41,11 @@ pub(super) fn changed_users(
             return Ok((users, CoreAnswer::Count(removed)));
         }
         AclChange::Load => {
-            load_users(users, config).map_err(|errors| ErrorReply::acl_file(&errors))?
+            let path = config.aclfile.as_ref().ok_or(ErrorReply::NO_ACL_FILE)?;
+            reloaded_users(users, config, path).map_err(|errors| ErrorReply::acl_file(&errors))?
         }
         AclChange::Save => {
-            save_users(users, config)?;
+            save_users(sources, config, users)?;
             users.clone()
         }
     };
@@ -72,20 +57,26 @@ impl Control {
     pub(super) fn change_users(&mut self, from: (u16, u64), change: AclChange, asker: u64) {
         let users = self.cx.users.clone();
         let config = self.cx.config.clone();
+        let sources = self.admin.sources();
         match change {
             AclChange::SetUser { .. } | AclChange::DelUser(_) => {
-                self.commit_users(from, asker, changed_users(&users, &config, change));
+                self.commit_users(
+                    from,
+                    asker,
+                    changed_users(&users, &config, &sources, change),
+                );
             }
             // These changes read a file or visit every user, which must not delay the control core.
             AclChange::SetRole { .. } | AclChange::DelRole(_) | AclChange::Load => {
-                let job = move || changed_users(&users, &config, change);
+                let job = move || changed_users(&users, &config, &sources, change);
                 self.admin.offload(&self.cx, job, move |control, outcome| {
                     control.commit_users(from, asker, outcome)
                 });
             }
             AclChange::Save => {
-                let save =
-                    move || save_users(&users, &config).map_err(|error| error.as_bytes().to_vec());
+                let save = move || {
+                    save_users(&sources, &config, &users).map_err(|error| error.as_bytes().to_vec())
+                };
                 self.admin.save(&self.cx, from, save);
             }
         }
@@ -125,21 +116,5 @@ impl Control {
         };
         self.cx.ask_all_then(ask, None, CoreAnswer::Done);
         self.replication.apply_users(&self.cx);
-    }
-}
-
-fn save_users(users: &Users, config: &Config) -> Result<(), ErrorReply> {
-    let path = config.aclfile.as_ref().ok_or(ErrorReply::NO_ACL_FILE)?;
-    sys::replace_file(path, &users.text()).map_err(|error| {
-        log::warn!("Writing the ACL file '{}': {error}", path.display());
-        ErrorReply::ACL_SAVE_FAILED
-    })
-}
-
-/// The `role` and `user` lines of the configuration file: none when users have a file of their own.
-pub(super) fn user_lines(cx: &Context) -> Vec<Vec<u8>> {
-    match cx.config.aclfile {
-        Some(_) => Vec::new(),
-        None => cx.users.config_lines(&cx.config.requirepass, catalog()),
     }
 }

@@ -1,9 +1,7 @@
 //! From the command line to a serving process.
 
-use std::ffi::OsStr;
-use std::io::Read;
 use std::os::fd::IntoRawFd;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,25 +9,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::cli;
-use slotwise_cluster::address::IpText;
 use slotwise_control::descriptors::{self, Budget};
 use slotwise_control::{
-    Control, ControlParts, OomScore, ProcessTitle, all_channels, apply_memory_limit, listen,
-    load_users, logging, web,
+    ConfigSources, Control, ControlParts, OomScore, ProcessTitle, apply_memory_limit, listen,
+    logging, web,
 };
 use slotwise_dispatch::table;
 use slotwise_engine::{Core, CoreParts};
 use slotwise_foundation::base::program::{self, errln, outln};
-use slotwise_foundation::base::sort::ColdSort;
 use slotwise_foundation::base::{
-    accounting, allocator, clock, collate, control_group, fault, hash, huge_pages, sys,
+    accounting, allocator, clock, control_group, fault, hash, huge_pages, sys,
 };
 use slotwise_foundation::config::{
-    AclLines, CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised,
-    Surroundings,
+    CommandLine, CompatVersion, Config, Invocation, Pin, Supervised,
 };
 use slotwise_io::ring::Backend;
-use slotwise_shard::acl::{RoleLineError, UserLineError, Users};
+use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::Links;
 use slotwise_shard::pubsub::Tracking;
 use slotwise_shard::transaction::SharedLinks;
@@ -42,7 +37,8 @@ use slotwise_store::tier::Disk;
 
 use super::names::{self, Mode};
 use super::placement::{Host, Placement};
-use super::{check, image, logs, sentinel, start, threads, writable};
+use super::read_config::{initial_users, read_config};
+use super::{check, logs, sentinel, start, threads, writable};
 
 /// The configuration file that explains every directive, for those who have the program alone.
 const DOCUMENTED_CONFIG: &str = include_str!("../../config/slotwise.conf");
@@ -67,6 +63,9 @@ Examples:
        slotwise --maxmemory 1gb --tier-dir /mnt/nvme --tier-max-size 10gb (keep cold values on an SSD)
        slotwise /etc/slotwise/sentinel.conf --sentinel
        slotwise /etc/slotwise.conf --loglevel verbose -
+
+Environment:
+       SLOTWISE_PASSWORD (sets requirepass and masterauth, and overrides the file and the options)
 ";
 
 /// Runs the program; the value is its exit status.
@@ -133,142 +132,6 @@ fn run_as(mode: Mode, line: &CommandLine, only_checks: bool) -> Result<(), Strin
     Ok(())
 }
 
-/// What reading a configuration needs of the system. The function implements [`Surroundings::take_line`].
-pub(super) struct System<'a>(pub &'a mut dyn FnMut(Origin<'_>, usize, &[u8]) -> bool);
-
-impl Surroundings for System<'_> {
-    fn take_line(&mut self, origin: Origin<'_>, number: usize, line: &[u8]) -> bool {
-        (self.0)(origin, number, line)
-    }
-
-    fn include(
-        &mut self,
-        directory: &[u8],
-        pattern: &[u8],
-    ) -> Result<Vec<(String, Vec<u8>)>, String> {
-        let path =
-            Path::new(OsStr::from_bytes(directory)).join(Path::new(OsStr::from_bytes(pattern)));
-        let read = |path: &Path| {
-            std::fs::read(path)
-                .map(|text| (path.display().to_string(), text))
-                .map_err(|error| format!("'{}': {error}", path.display()))
-        };
-        let name = path
-            .file_name()
-            .map(|name| name.as_bytes().to_vec())
-            .unwrap_or_default();
-        if !slotwise_foundation::base::glob::is_pattern(&name) {
-            return Ok(vec![read(&path)?]);
-        }
-        let directory = match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        let Ok(entries) = std::fs::read_dir(directory) else {
-            return Ok(Vec::new());
-        };
-        let mut found: Vec<PathBuf> = entries
-            .flatten()
-            .filter(|entry| {
-                slotwise_foundation::base::glob::matches(&name, entry.file_name().as_bytes(), false)
-            })
-            .map(|entry| entry.path())
-            .collect();
-        found.cold_sort();
-        found.iter().map(|path| read(path)).collect()
-    }
-
-    fn is_command(&self, name: &str) -> bool {
-        table::is_known(name)
-    }
-
-    fn check_user(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String> {
-        if is_duplicate {
-            return Err(UserLineError::Duplicate(words[0].clone()).to_string());
-        }
-        let users = Users::new(b"", table::catalog());
-        match users.with_lines(&[words.to_vec()], false, table::catalog()) {
-            // Any line may define a role, so `initial_users` checks the roles once all lines are known.
-            Err(error) if !error.is_missing_role() => Err(error.to_string()),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_role(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String> {
-        if is_duplicate {
-            return Err(RoleLineError::Duplicate(words[0].clone()).to_string());
-        }
-        let users = Users::new(b"", table::catalog());
-        let checked = users.with_role_lines(&[words.to_vec()], false, table::catalog());
-        checked.map(drop).map_err(|error| error.to_string())
-    }
-
-    fn working_directory(&self) -> Vec<u8> {
-        std::env::current_dir()
-            .map(|path| path.into_os_string().into_vec())
-            .unwrap_or_default()
-    }
-}
-
-/// The configuration, and the absolute path of its file.
-pub(super) fn read_config(line: &CommandLine) -> Result<(Loaded, Option<PathBuf>), String> {
-    read_config_in(line, &mut System(&mut |_, _, _| false))
-}
-
-pub(super) fn read_config_in(
-    line: &CommandLine,
-    surroundings: &mut dyn Surroundings,
-) -> Result<(Loaded, Option<PathBuf>), String> {
-    let path = line
-        .file
-        .as_ref()
-        .map(|path| PathBuf::from(OsStr::from_bytes(path)));
-    let file = match &path {
-        Some(path) => Some(std::fs::read(path).map_err(|error| {
-            format!(
-                "Fatal error, can't open config file '{}': {error}",
-                path.display()
-            )
-        })?),
-        None => None,
-    };
-    let mut input = Vec::new();
-    if line.reads_standard_input {
-        std::io::stdin().read_to_end(&mut input).map_err(|error| {
-            format!("Fatal error, can't read the configuration from standard input: {error}")
-        })?;
-    }
-    let shown = path
-        .as_ref()
-        .map(|path| path.display().to_string())
-        .unwrap_or_default();
-    let sources = line.sources(
-        file.as_deref().map(|text| (shown.as_str(), text)),
-        line.reads_standard_input.then_some(&input[..]),
-    );
-    let mut loaded =
-        image::load_with_defaults(&sources, surroundings).map_err(|error| error.to_string())?;
-    loaded
-        .config
-        .check_lossless()
-        .map_err(|(name, reason)| match name {
-            "cluster-lossless" => format!("Can't use 'cluster-lossless yes': {reason}"),
-            _ => format!("Can't use '{name}': {reason}"),
-        })?;
-    if !collate::is_known(&loaded.config.locale_collate) {
-        loaded.warnings.push(
-            "The locale that LC_ALL, LC_COLLATE or LANG names is not installed, so SORT ALPHA compares bytes. Install it, or set 'locale-collate'.".to_owned(),
-        );
-    }
-    if let Err(reason) = IpText::announced(&loaded.config.cluster_announce_ip) {
-        loaded
-            .warnings
-            .push(format!("Ignoring 'cluster-announce-ip': {reason}."));
-    }
-    let absolute = path.map(|path| std::fs::canonicalize(&path).unwrap_or(path));
-    Ok((loaded, absolute))
-}
-
 /// Makes `dir` the working directory, from which relative paths start.
 pub(super) fn enter_directory(config: &Config) -> Result<(), String> {
     if config.dir == Path::new("") {
@@ -280,8 +143,8 @@ pub(super) fn enter_directory(config: &Config) -> Result<(), String> {
 
 fn serve(line: &CommandLine) -> Result<(), String> {
     slotwise_foundation::base::address_space::configure_allocators();
-    let (mut loaded, config_file) = read_config(line)?;
-    let mut config = loaded.config;
+    let (mut loaded, sources) = read_config(line, &mut |_, _, _| false)?;
+    let mut config = loaded.config.clone();
     table::start(&config)?;
     loaded.warnings.extend(table::commands().warnings());
     enter_directory(&config)?;
@@ -313,10 +176,11 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     }
     // Before the first thread, which `report_faults` starts.
     let program = std::env::args_os().next().unwrap_or_default();
-    let title = ProcessTitle::begin(&config, program.into_vec(), config_file.as_deref());
+    let config_file = sources.file.as_ref().map(|file| file.path.as_path());
+    let title = ProcessTitle::begin(&config, program.into_vec(), config_file);
     crash_reports(&config);
     report_faults(&config);
-    let users = initial_users(&config, &loaded.acl)?;
+    let users = initial_users(&loaded)?;
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
@@ -370,17 +234,8 @@ fn serve(line: &CommandLine) -> Result<(), String> {
         log::warn!("Can't write the pid file '{}': {error}", path.display());
     }
     let result = run(
-        &config,
-        users,
-        &place,
-        backends,
-        listeners,
-        config_file,
-        supervised,
-        oom_score,
-        title,
-        cluster,
-        tls,
+        &config, users, &place, backends, listeners, sources, supervised, oom_score, title,
+        cluster, tls,
     );
     if let Some(path) = pid_file(&config) {
         let _ = std::fs::remove_file(path);
@@ -402,41 +257,6 @@ pub(super) fn tls_context(config: &Config) -> Result<Option<slotwise_io::tls::Co
     })
 }
 
-/// The users at start: from the ACL file, or from the `user` and `role` lines of the configuration.
-pub(super) fn initial_users(config: &Config, lines: &AclLines) -> Result<Users, String> {
-    if config.aclfile.is_some() && !lines.roles.is_empty() {
-        return Err(
-            "Roles are defined in the configuration, but users come from an ACL file ('aclfile'). Move the 'role' lines to the ACL file."
-                .to_owned(),
-        );
-    }
-    if config.aclfile.is_some() && !lines.users.is_empty() {
-        return Err(
-            "Users are defined both in the configuration and in an ACL file ('aclfile'). Keep either the 'user' lines or the ACL file."
-                .to_owned(),
-        );
-    }
-    let users = Users::new(&config.requirepass, table::catalog());
-    let users = users
-        .with_role_lines(&lines.roles, all_channels(config), table::catalog())
-        .map_err(|error: RoleLineError| error.to_string())?
-        .with_lines(&lines.users, all_channels(config), table::catalog())
-        .map_err(|error: UserLineError| error.to_string())?;
-    for line in &lines.users {
-        if let Some(user) = line.first().and_then(|name| users.get(name))
-            && !user.is_enabled()
-        {
-            log::info!(
-                "The user '{}' is disabled (there is no 'on' modifier in the user description). Make sure this is not \
-                 a configuration error.",
-                String::from_utf8_lossy(user.name())
-            );
-        }
-    }
-    load_users(&users, config)
-        .map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
-}
-
 /// Starts the threads and waits for their end.
 #[allow(clippy::too_many_arguments)] // each is what one step of boot has made
 fn run(
@@ -445,7 +265,7 @@ fn run(
     place: &Placement,
     backends: &[Backend],
     listeners: Vec<slotwise_control::Listener>,
-    config_file: Option<PathBuf>,
+    sources: ConfigSources,
     supervised: Supervised,
     oom_score: OomScore,
     title: Option<ProcessTitle>,
@@ -472,9 +292,10 @@ fn run(
         executable: std::env::current_exe()
             .map(|path| path.display().to_string())
             .unwrap_or_default(),
-        config_file: config_file
+        config_file: sources
+            .file
             .as_ref()
-            .map(|path| path.display().to_string())
+            .map(|file| file.path.display().to_string())
             .unwrap_or_default(),
         io_backend: backend.name(),
         replid: random_id(),
@@ -583,7 +404,7 @@ fn run(
         listeners,
         terminate: terminate.clone(),
         signals,
-        config_file,
+        sources: Arc::new(sources),
         oom_score,
         title,
         cluster,

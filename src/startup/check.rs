@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use slotwise_dispatch::table;
-use slotwise_foundation::config::{AclLines, CommandLine, Config};
+use slotwise_foundation::config::{CommandLine, Loaded};
 use slotwise_io::tls;
 use slotwise_store::tier::Disk;
 
-use super::boot::{enter_directory, initial_users, read_config};
+use super::boot::enter_directory;
 use super::placement::{Host, Placement};
+use super::read_config::{initial_users, read_config};
 use super::{cpu_list, sentinel, writable};
 
 /// The option, which may stand anywhere on the command line.
@@ -18,7 +19,7 @@ pub(super) const OPTION: &[u8] = b"--check-config";
 
 /// Checks a server's configuration and returns the warnings that startup would log.
 pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
-    let (mut loaded, _) = read_config(line)?;
+    let (mut loaded, _) = read_config(line, &mut |_, _, _| false)?;
     let config = &loaded.config;
     table::start(config)?;
     loaded.warnings.extend(table::commands().warnings());
@@ -26,7 +27,7 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
     loaded
         .warnings
         .extend(writable::check_data_directory(config)?);
-    named_files(config, &loaded.acl)?;
+    named_files(&loaded)?;
     cpu_list::parse(&config.server_cpulist)?;
     let shards = Placement::new(config, &Host::detect())?.shards;
     loaded.warnings.extend(Disk::check(config, shards)?);
@@ -41,16 +42,17 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
 /// Checks a Sentinel's configuration and returns the warnings that startup would log.
 pub(super) fn sentinel(line: &CommandLine) -> Result<Vec<String>, String> {
     let (read, _) = sentinel::prepare(line)?;
-    named_files(&read.config, &read.acl)?;
-    Ok(read.warnings)
+    named_files(&read.loaded)?;
+    Ok(read.loaded.warnings)
 }
 
 /// The log file, the ACL file and the certificates.
-fn named_files(config: &Config, acl: &AclLines) -> Result<(), String> {
+fn named_files(loaded: &Loaded) -> Result<(), String> {
+    let config = &loaded.config;
     if let Some(path) = &config.logfile {
         writable::check_log_file(path)?;
     }
-    initial_users(config, acl)?;
+    initial_users(loaded)?;
     let context = tls::Context::of(&Arc::new(config.clone()));
     context
         .map(drop)

@@ -4,7 +4,7 @@ use slotwise_foundation::base::words;
 use slotwise_foundation::config::Invocation;
 use slotwise_recovery::backup::ServerConfig;
 
-use super::boot::{System, read_config_in};
+use super::read_config::read_config;
 
 /// The configuration of a server that is started with these arguments.
 pub fn config_of(arguments: &[Vec<u8>]) -> Result<ServerConfig, String> {
@@ -13,13 +13,12 @@ pub fn config_of(arguments: &[Vec<u8>]) -> Result<ServerConfig, String> {
     };
     // The loaded configuration cannot tell whether `dir` was absolute, since a relative one is joined to our working directory.
     let mut is_dir_known = false;
-    let mut system = System(&mut |_, _, line| {
+    let (loaded, _) = read_config(&line, &mut |_, _, line| {
         if let Some([name, path]) = words::split(line).as_deref() {
             is_dir_known |= name.eq_ignore_ascii_case(b"dir") && path.starts_with(b"/");
         }
         false
-    });
-    let (loaded, _) = read_config_in(&line, &mut system)?;
+    })?;
     Ok(ServerConfig {
         config: loaded.config,
         is_dir_known,

@@ -6,28 +6,24 @@
 
 use std::path::Path;
 
-use slotwise_foundation::config::{Config, LoadError, Loaded, Origin, Source, Surroundings, load};
+use slotwise_foundation::config::Config;
 
 const MARKER: &str = "/usr/local/share/slotwise/container-image";
 
-/// Loads `sources`, on top of the image's defaults if the server runs in the image.
-pub(super) fn load_with_defaults(
-    sources: &[Source<'_>],
-    surroundings: &mut dyn Surroundings,
-) -> Result<Loaded, LoadError> {
-    if !Path::new(MARKER).exists() {
-        return load(sources, surroundings);
+/// Whether the server runs in the image.
+pub(super) fn is_inside() -> bool {
+    Path::new(MARKER).exists()
+}
+
+/// The lines that precede the configuration file of a server with this configuration. There are none outside the image.
+pub(super) fn defaults(config: &Config) -> &'static [u8] {
+    if !is_inside() {
+        return b"";
     }
-    let mut load_after = |text: &'static [u8]| {
-        let origin = Origin::File("the container image defaults");
-        let sources = [&[Source { origin, text }], sources].concat();
-        load(&sources, surroundings)
-    };
     // Clients come from outside the container, so they cannot use the loopback interface.
-    let loaded = load_after(b"protected-mode private\n")?;
     // Port 9121 stays free for an exporter sidecar, unless `http-bind` asks for HTTP.
-    match loaded.config.http_bind == Config::default().http_bind {
-        true => Ok(loaded),
-        false => load_after(b"protected-mode private\nhttp-port 9121\n"),
+    match config.http_bind == Config::default().http_bind {
+        true => b"protected-mode private\n",
+        false => b"protected-mode private\nhttp-port 9121\n",
     }
 }

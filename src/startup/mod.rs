@@ -8,6 +8,7 @@
 //! - `logs.rs`: the append-only files at start: opened once the data are in, before anybody is served
 //! - `names.rs`: one program under several names
 //! - `placement.rs`: how many shards, and on which CPUs
+//! - `read_config.rs`: gathers the sources of the configuration from the command line and the environment
 //! - `recover.rs`: bringing back the data set of a server with append-only files, and handing it to the cores
 //! - `sentinel.rs`: the way into Sentinel mode: `slotwise FILE --sentinel`
 //! - `start.rs`: bringing back the data: the snapshot file that a server finds when it starts
@@ -22,6 +23,7 @@ mod image;
 mod logs;
 mod names;
 mod placement;
+mod read_config;
 mod recover;
 mod sentinel;
 mod start;

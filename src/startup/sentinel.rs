@@ -1,29 +1,27 @@
 //! The way into Sentinel mode: `slotwise FILE --sentinel`, or the program under the name `redis-sentinel` or
 //! `slotwise-sentinel`.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use slotwise_control::descriptors::Budget;
 use slotwise_control::{
-    ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen, logging,
+    ConfigSources, ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen, logging,
     sentinel_surroundings,
 };
 use slotwise_dispatch::table;
 use slotwise_foundation::base::{clock, huge_pages, sys, words};
 use slotwise_foundation::config::{
-    AclLines, CommandLine, Config, LoadError, Origin, Source, Supervised, load,
+    CommandLine, LoadError, Loaded, Origin, PASSWORD_VARIABLE, Supervised,
 };
 use slotwise_sentinel::{Sentinel, declare_the_same, host_names, is_sentinel_line, text};
 use slotwise_shard::{About, ServerState};
 
 use super::boot::{
-    System, crash_reports, enter_directory, initial_users, pid_file, random_id, report_faults,
-    supervision, tls_context,
+    crash_reports, enter_directory, pid_file, random_id, report_faults, supervision, tls_context,
 };
+use super::read_config::{initial_users, password_override, read_file, variable};
 
 /// What a Sentinel does otherwise than a server where nothing is said: others must reach it.
 const DEFAULTS: &[u8] = b"port 26379\nprotected-mode private\n";
@@ -67,6 +65,23 @@ impl Collector {
         true
     }
 
+    /// Adds an `auth-pass` line with the password of the environment for every monitored primary. It overrides earlier lines.
+    fn set_auth_pass(&mut self, password: &[u8]) {
+        let auth_pass_line = |line: &SentinelLine| match &line.arguments[..] {
+            [setting, primary, ..] if setting.eq_ignore_ascii_case("monitor") => {
+                Some(SentinelLine {
+                    origin: Origin::Variable(PASSWORD_VARIABLE).to_string(),
+                    number: 1,
+                    text: format!("sentinel auth-pass {primary} (redacted)"),
+                    arguments: vec!["auth-pass".to_owned(), primary.clone(), text(password)],
+                })
+            }
+            _ => None,
+        };
+        let lines: Vec<SentinelLine> = self.0.iter().filter_map(auth_pass_line).collect();
+        self.0.extend(lines);
+    }
+
     /// The lines to apply. A Sentinel saves its whole state in its main file, so after the first startup that file
     /// supersedes declarations in includes and on the command line.
     fn lines(&self, main_file: Origin<'_>) -> Vec<SentinelLine> {
@@ -86,55 +101,51 @@ impl Collector {
 
 /// What was read of the file and the options.
 pub(super) struct Read {
-    pub config: Config,
-    pub acl: AclLines,
-    pub warnings: Vec<String>,
+    pub loaded: Loaded,
+    sources: ConfigSources,
     lines: Vec<SentinelLine>,
     path: PathBuf,
 }
 
 fn read(line: &CommandLine) -> Result<Read, String> {
-    let Some(path) = &line.file else {
+    let Some(name) = &line.file else {
         return Err("Sentinel needs config file on disk to save state. Exiting...".to_owned());
     };
-    let path = PathBuf::from(OsStr::from_bytes(path));
-    let shown = path.display().to_string();
-    let text = std::fs::read(&path)
-        .map_err(|error| format!("Fatal error, can't open config file '{shown}': {error}"))?;
+    let (file, text) = read_file(name)?;
+    let (shown, path) = (file.name.clone(), file.path.clone());
     std::fs::OpenOptions::new()
         .append(true)
         .open(&path)
         .map_err(|error| {
             format!("Sentinel config file {shown} is not writable: {error}. Exiting...")
         })?;
-    let sources = [
-        Source {
-            origin: Origin::File("the Sentinel defaults"),
-            text: DEFAULTS,
-        },
-        Source {
-            origin: Origin::File(&shown),
-            text: &text,
-        },
-        Source {
-            origin: Origin::CommandLine,
-            text: &line.options,
-        },
-    ];
+    let mut overrides = vec![(Origin::CommandLine, line.options.clone())];
+    overrides.extend(password_override(&["requirepass"]));
+    let sources = ConfigSources {
+        defaults: |_| DEFAULTS,
+        file: Some(file),
+        overrides,
+        working_directory: std::env::current_dir().unwrap_or_default(),
+        is_sentinel: true,
+    };
     let mut collector = Collector::default();
     let mut take_line =
         |origin: Origin<'_>, number, line: &[u8]| collector.take_line(origin, number, line);
-    let loaded = load(&sources, &mut System(&mut take_line)).map_err(|error| error.to_string())?;
+    let loaded = sources
+        .load(&text, &mut take_line)
+        .map_err(|error| error.to_string())?;
+    if let Some(password) = variable(PASSWORD_VARIABLE) {
+        collector.set_auth_pass(&password);
+    }
     if loaded.config.wants_lossless() {
         return Err("Can't use 'cluster-lossless yes' or 'group-name' in a Sentinel, which can promote a replica that lacks writes. \
             Start three servers with 'group-name' and 'group-members' instead: they answer as Sentinels themselves".to_owned());
     }
     Ok(Read {
-        config: loaded.config,
-        acl: loaded.acl,
-        warnings: loaded.warnings,
+        loaded,
+        sources,
         lines: collector.lines(Origin::File(&shown)),
-        path: std::fs::canonicalize(&path).unwrap_or(path),
+        path,
     })
 }
 
@@ -142,7 +153,7 @@ fn read(line: &CommandLine) -> Result<Read, String> {
 pub(super) fn prepare(line: &CommandLine) -> Result<(Read, Sentinel), String> {
     table::be_sentinel();
     let read = read(line)?;
-    let config = &read.config;
+    let config = &read.loaded.config;
     table::start(config)?;
     enter_directory(config)?; // the paths of scripts are relative to it
     let lines: Vec<_> = read.lines.iter().map(|it| it.arguments.clone()).collect();
@@ -173,7 +184,7 @@ pub(super) fn prepare(line: &CommandLine) -> Result<(Read, Sentinel), String> {
 pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     let now = clock::unix_ms();
     let (read, sentinel) = prepare(line)?;
-    let mut config = read.config;
+    let mut config = read.loaded.config.clone();
     let supervised = supervision(&config);
     if config.daemonize && supervised == Supervised::No {
         sys::daemonize().map_err(|error| format!("Can't daemonize: {error}"))?;
@@ -187,10 +198,10 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     {
         log::warn!("Can't connect to syslog, continuing without it: {error}");
     }
-    for warning in &read.warnings {
+    for warning in &read.loaded.warnings {
         log::warn!("{warning}");
     }
-    let users = initial_users(&config, &read.acl)?;
+    let users = initial_users(&read.loaded)?;
     huge_pages::configure(config.disable_thp);
     Budget::of_sentinel(&config).apply(&mut config)?;
     let tls = tls_context(&config)?;
@@ -244,7 +255,7 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     server.tls.set(tls);
     let process = SentinelProcess::new(SentinelParts {
         sentinel,
-        file: SentinelFile { path: read.path },
+        file: SentinelFile::new(read.sources),
         config: config.clone(),
         users,
         listeners,

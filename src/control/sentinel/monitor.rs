@@ -74,9 +74,14 @@ impl Service for Monitor {
             && args.get(5) != b"*"
             && (args.is(1, "is-master-down-by-addr") || args.is(1, "is-primary-down-by-addr"));
         let must_save = self.sentinel.must_save() || self.unsaved && tells_vote;
-        match must_save && !self.save(port) {
-            true => Err(ErrorReply::SENTINEL_SAVE_FAILED),
-            false => Ok(()),
+        if must_save && !self.save(port) {
+            return Err(ErrorReply::SENTINEL_SAVE_FAILED);
+        }
+        match &self.file.settings_error {
+            Some(reason) if must_save && args.len() == 2 && args.is(1, "flushconfig") => {
+                Err(ErrorReply::sentinel_settings_not_saved(reason))
+            }
+            _ => Ok(()),
         }
     }
 }

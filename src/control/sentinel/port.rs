@@ -11,6 +11,7 @@ use mio::{Events, Interest, Poll, Token};
 use socket2::{SockRef, Socket};
 
 use crate::accept::{names, refusal, refuse};
+use crate::config_files::ConfigSources;
 use crate::listen::Listener;
 use slotwise_dispatch::client::{Client, Step};
 use slotwise_foundation::base::clock::Moment;
@@ -56,6 +57,8 @@ pub(crate) trait Service {
 pub(crate) struct Port {
     pub config: Arc<Config>,
     pub users: Arc<Users>,
+    /// Where a Sentinel's configuration came from. The port of a group's member has none, because it does not change users.
+    pub(super) sources: Option<Arc<ConfigSources>>,
     pub server: Arc<ServerState>,
     pub(super) scripting: CoreScripts,
     pub clients: Clients,
@@ -89,6 +92,7 @@ impl Port {
         Ok(Port {
             config,
             users,
+            sources: None,
             scripting: CoreScripts::new(server.scripts.clone()),
             server,
             clients: Clients::default(),

@@ -75,6 +75,7 @@ impl SentinelProcess {
             signals: parts.signals,
             scripts: HashMap::new(),
         };
+        process.port.sources = Some(process.monitor.file.sources.clone());
         process.monitor.sentinel.begin();
         if !process.monitor.save(&process.port) {
             return Err(

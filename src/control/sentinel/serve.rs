@@ -284,7 +284,11 @@ impl Port {
     }
 
     fn change_users(&mut self, change: AclChange, asker: u64) -> CoreAnswer {
-        let (users, answer) = match changed_users(&self.users, &self.config, change) {
+        let sources = self
+            .sources
+            .as_ref()
+            .expect("only the port of a Sentinel process offers these commands");
+        let (users, answer) = match changed_users(&self.users, &self.config, sources, change) {
             Ok(outcome) => outcome,
             Err(error) => return CoreAnswer::Failed(error.as_bytes().to_vec()),
         };

@@ -7,8 +7,6 @@
 
 use crate::base::words;
 
-use super::file::{Origin, Source};
-
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invocation {
@@ -49,28 +47,7 @@ impl Invocation {
 }
 
 impl CommandLine {
-    /// The sources to load, given the texts of the file and of standard input that the caller has read.
-    pub fn sources<'a>(
-        &'a self,
-        file: Option<(&'a str, &'a [u8])>,
-        input: Option<&'a [u8]>,
-    ) -> Vec<Source<'a>> {
-        let file = file.map(|(path, text)| Source {
-            origin: Origin::File(path),
-            text,
-        });
-        let input = input.map(|text| Source {
-            origin: Origin::StandardInput,
-            text,
-        });
-        let options = Source {
-            origin: Origin::CommandLine,
-            text: &self.options,
-        };
-        [file, input, Some(options)].into_iter().flatten().collect()
-    }
-
-    fn parse(arguments: &[Vec<u8>]) -> CommandLine {
+    pub(super) fn parse(arguments: &[Vec<u8>]) -> CommandLine {
         let mut line = CommandLine::default();
         let mut rest = arguments;
         if let [file, behind @ ..] = arguments

@@ -29,7 +29,7 @@ pub struct Directive {
     pub hidden: bool,
     /// A password or the like: its value must not reach logs, MONITOR or the slow log.
     pub sensitive: bool,
-    /// Setting it to the value it has counts as a change, because the file that it names may be another one by now.
+    /// Setting it to the value it has counts as a change, because the file that it names or the user that it applies to may have changed.
     pub volatile: bool,
     /// Cannot be set while a data set is being loaded.
     pub not_while_loading: bool,

@@ -5,7 +5,7 @@
 //! input and the command line are further sources after the file, see `command_line.rs`. This file opens nothing: the
 //! caller reads the sources and provides [`Surroundings`] for what only it can know.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt;
 
 use crate::base::module::Module;
@@ -78,6 +78,20 @@ pub enum Origin<'a> {
     StandardInput,
     /// Options of the command line, one a line.
     CommandLine,
+    /// The options that an environment variable stands for, one a line.
+    Variable(&'a str),
+}
+
+impl Origin<'_> {
+    /// Names one of its lines within a sentence.
+    fn location(self, line_number: usize) -> String {
+        match self {
+            Origin::File(path) => format!("line {line_number} of '{path}'"),
+            Origin::StandardInput => format!("line {line_number} of standard input"),
+            Origin::CommandLine => "the command line".to_owned(),
+            Origin::Variable(name) => format!("the environment variable {name}"),
+        }
+    }
 }
 
 impl fmt::Display for Origin<'_> {
@@ -86,6 +100,7 @@ impl fmt::Display for Origin<'_> {
             Origin::File(path) => write!(f, "the configuration file '{path}', at line"),
             Origin::StandardInput => f.write_str("the configuration from standard input, at line"),
             Origin::CommandLine => f.write_str("the options of the command line, at option"),
+            Origin::Variable(name) => write!(f, "the environment variable {name}, at option"),
         }
     }
 }
@@ -99,6 +114,37 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// The lines that define users and roles.
     pub acl: AclLines,
+    /// Where the settings come from.
+    pub locations: Locations,
+}
+
+/// Where the last line about each directive, user and role is, in words that fit into an error message.
+#[derive(Clone, Debug, Default)]
+pub struct Locations {
+    /// The key is the index in [`directive::all`].
+    directives: HashMap<usize, String>,
+    /// The key is `user` or `role`, and the name.
+    definitions: HashMap<(String, Vec<u8>), String>,
+}
+
+impl Locations {
+    /// Where a directive is set, if any line sets it.
+    pub fn of_directive(&self, name: &str) -> Option<&str> {
+        let index = directive::find(name.as_bytes())?;
+        self.directives.get(&index).map(String::as_str)
+    }
+
+    /// Where a user or role is defined, if any line defines it. `keyword` is `user` or `role`.
+    pub fn of_definition(&self, keyword: &str, name: &[u8]) -> Option<&str> {
+        let key = (keyword.to_owned(), name.to_vec());
+        self.definitions.get(&key).map(String::as_str)
+    }
+
+    /// Records a definition, and returns whether there was an earlier one.
+    fn define(&mut self, keyword: &str, name: &[u8], location: String) -> bool {
+        let key = (keyword.to_owned(), name.to_vec());
+        self.definitions.insert(key, location).is_some()
+    }
 }
 
 /// The `user` and `role` lines, each as the words behind its keyword. They are no part of the [`Config`], because ACL SETUSER and
@@ -169,12 +215,10 @@ pub fn load(
     let mut loader = Loader {
         values: default_values(&working_directory),
         renamed: Vec::new(),
-        explicit: Vec::new(),
+        locations: Locations::default(),
         save_was_read: false,
         warnings: Vec::new(),
         acl: AclLines::default(),
-        user_names: HashSet::new(),
-        role_names: HashSet::new(),
         surroundings,
     };
     for source in sources {
@@ -213,14 +257,11 @@ pub fn check_directive(
 struct Loader<'a> {
     values: Vec<Value>,
     renamed: Vec<RenamedCommand>,
-    /// The directives that have had a line. As in Redis, module arguments do not override them.
-    explicit: Vec<usize>,
+    locations: Locations,
     /// The first `save` replaces the default save points, each further one adds to them.
     save_was_read: bool,
     warnings: Vec<String>,
     acl: AclLines,
-    user_names: HashSet<Vec<u8>>,
-    role_names: HashSet<Vec<u8>>,
     surroundings: &'a mut dyn Surroundings,
 }
 
@@ -246,7 +287,8 @@ impl Loader<'_> {
                 line: without_secrets(line),
                 reason,
             };
-            match self.read_line(line).map_err(at_this_line)? {
+            let location = source.origin.location(index + 1);
+            match self.read_line(line, location).map_err(at_this_line)? {
                 Next::Line => {}
                 Next::Include(_) if depth == INCLUDE_DEPTH_MAX => {
                     let reason =
@@ -278,7 +320,7 @@ impl Loader<'_> {
         self.values[place].show(&Kind::Directory)
     }
 
-    fn read_line(&mut self, line: &[u8]) -> Result<Next, String> {
+    fn read_line(&mut self, line: &[u8], location: String) -> Result<Next, String> {
         if line.contains(&0) {
             return Err("The line contains a NUL byte".to_string());
         }
@@ -293,11 +335,12 @@ impl Loader<'_> {
         }
         let taken = match directive::find(name) {
             Some(place) => {
-                self.explicit.push(place);
+                self.locations.directives.insert(place, location);
                 self.take_directive(place, rest).map(|()| Next::Line)
             }
             None => {
-                self.take_file_directive(&String::from_utf8_lossy(name).to_ascii_lowercase(), rest)
+                let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+                self.take_file_directive(&name, rest, location)
             }
         };
         // In `user` lines a word like that is the hash of a password.
@@ -328,7 +371,12 @@ impl Loader<'_> {
             (Value::SavePoints(new), Value::SavePoints(points))
                 if self.save_was_read && !new.is_empty() =>
             {
-                points.extend(new);
+                // CONFIG REWRITE saves the points of the command line, which the next startup then reads twice.
+                for point in new {
+                    if !points.contains(&point) {
+                        points.push(point);
+                    }
+                }
                 return Ok(());
             }
             (value, _) => value,
@@ -350,17 +398,22 @@ impl Loader<'_> {
         self.values[index] == Value::YesNo(true)
     }
 
-    fn take_file_directive(&mut self, name: &str, rest: &[Vec<u8>]) -> Result<Next, String> {
+    fn take_file_directive(
+        &mut self,
+        name: &str,
+        rest: &[Vec<u8>],
+        location: String,
+    ) -> Result<Next, String> {
         match (name, rest) {
             ("include", [pattern]) => return Ok(Next::Include(pattern.clone())),
             ("rename-command", [command, new_name]) => self.rename_command(command, new_name)?,
             ("user", [user_name, ..]) => {
-                let is_duplicate = !self.user_names.insert(user_name.clone());
+                let is_duplicate = self.locations.define(name, user_name, location);
                 self.surroundings.check_user(rest, is_duplicate)?;
                 self.acl.users.push(rest.to_vec());
             }
             ("role", [role_name, ..]) => {
-                let is_duplicate = !self.role_names.insert(role_name.clone());
+                let is_duplicate = self.locations.define(name, role_name, location);
                 self.surroundings.check_role(rest, is_duplicate)?;
                 self.acl.roles.push(rest.to_vec());
             }
@@ -398,7 +451,8 @@ impl Loader<'_> {
         let reason = match Module::of_library(path) {
             Some(module) => {
                 for (index, value) in module_directives(module, arguments)? {
-                    if self.explicit.contains(&index) {
+                    // As in Redis, module arguments do not override a directive that has had a line.
+                    if self.locations.directives.contains_key(&index) {
                         continue;
                     }
                     let name = directive::all()[index].name;
@@ -473,6 +527,7 @@ impl Loader<'_> {
             config: Config::from_values(self.values, self.renamed),
             warnings: self.warnings,
             acl: self.acl,
+            locations: self.locations,
         }
     }
 }

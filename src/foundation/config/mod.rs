@@ -7,6 +7,7 @@
 //! - `budgets.rs`: the memory budgets of a request
 //! - `choice.rs`: directives whose value is one word of a list
 //! - `directive.rs`: what a configuration directive is, and how one is found by name
+//! - `environment.rs`: the environment variables that stand for options
 //! - `fields.rs`: [`Config`]: the configuration in force, with a typed field for each directive that code reads
 //! - `group.rs`: the settings of a standalone group
 //! - `listing.rs`: the table as text
@@ -20,6 +21,7 @@ mod budgets;
 mod choice;
 mod command_line;
 mod directive;
+mod environment;
 mod fields;
 mod file;
 mod group;
@@ -48,12 +50,17 @@ pub use command_line::{CommandLine, Invocation};
 pub use directive::{
     Change, Directive, FileDirective, Role, accepted, all, find, honoured, is_sensitive, refused,
 };
+pub use environment::{
+    PASSWORD_VARIABLE, REDIS_ARGS_VARIABLE, password_options, redis_args_options,
+};
 pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
-pub use file::{AclLines, LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
+pub use file::{
+    AclLines, LoadError, Loaded, Locations, Origin, Source, Surroundings, check_directive, load,
+};
 pub use group::{BUS_PORT_OFFSET, MemberAddress};
 pub use listing::listing;
 pub use modules::{is_retired_library, module_directives};
-pub use rewrite::rewrite;
+pub use rewrite::{Rewrite, replace_directive};
 pub use scorer::Scorer;
 pub use set::{Changed, SetContext, SetError};
 pub use special::BufferLimits;

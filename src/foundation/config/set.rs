@@ -28,8 +28,7 @@ pub struct SetContext {
 pub struct Changed {
     /// The configuration with the new values.
     pub config: Config,
-    /// The directives whose value differs, by their main name. A directive that names a file counts even when its
-    /// value is the same, because the file may be another one by now.
+    /// The directives whose value differs, by their main name. A volatile directive counts even when its value is the same.
     pub names: Vec<&'static str>,
     /// What the operator should read in the log.
     pub warnings: Vec<String>,
@@ -176,6 +175,14 @@ impl Config {
             names,
             warnings,
         })
+    }
+
+    /// The same configuration without `requirepass`.
+    pub fn without_password(&self) -> Config {
+        let mut values = self.values().to_vec();
+        values[directive::find(b"requirepass").expect("the table has it")] =
+            Value::Text(Vec::new());
+        Config::from_values(values, self.renamed_commands.clone())
     }
 
     /// Finds the directives that `pairs` name, and checks that each may be changed and comes once.

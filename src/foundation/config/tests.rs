@@ -105,8 +105,21 @@ fn set_error(pairs: &[(&str, &str)]) -> String {
         .to_string()
 }
 
+/// What CONFIG REWRITE makes of `old`, which may include an empty `x.conf`.
+fn rewrite(old: &[u8], config: &Config, users: &[Vec<u8>]) -> Vec<u8> {
+    let mut rewrite = Rewrite::new(old, config, false);
+    let load = |text: &[u8]| {
+        let loaded = load_with(text, Around(vec![("/srv/x.conf", "")]));
+        loaded
+            .map(|loaded| loaded.config)
+            .map_err(|error| error.to_string())
+    };
+    rewrite.settle(load).unwrap();
+    rewrite.text(users)
+}
+
 fn rewritten(old: &str, config: &Config) -> String {
-    String::from_utf8(rewrite(old.as_bytes(), config, &[], false)).unwrap()
+    String::from_utf8(rewrite(old.as_bytes(), config, &[])).unwrap()
 }
 
 // The table.
@@ -314,7 +327,7 @@ fn a_text_is_read_as_editors_of_other_systems_save_it() {
             (config.port, config.proc_title_template.as_str()),
             (7000, "\u{e9}{title}")
         );
-        let again = rewrite(&text, &config, &[], false);
+        let again = rewrite(&text, &config, &[]);
         let again = String::from_utf8(again).unwrap();
         assert!(
             again.starts_with("port 7000\nproc-title-template"),
@@ -456,7 +469,7 @@ fn module_arguments_set_directives_and_do_not_undo_a_rewrite() {
         assert_eq!(config.show(name).unwrap(), value.as_bytes(), "{name}");
     }
     for config in [config, Config::default()] {
-        let reloaded = load_with(&rewrite(text, &config, &[], false), Around::default());
+        let reloaded = load_with(&rewrite(text, &config, &[]), Around::default());
         assert_eq!(
             reloaded.unwrap().config.ts_retention_ms,
             config.ts_retention_ms
@@ -661,7 +674,7 @@ fn random_lines_never_panic() {
             line.extend(&b" "[draw(2)..]);
         }
         if let Ok(loaded) = load_with(&line, Around::default()) {
-            rewrite(&line, &loaded.config, &[], false);
+            rewrite(&line, &loaded.config, &[]);
         }
         let _ = Config::default()
             .set(&[(name.as_bytes(), &line)], ANYONE)
@@ -917,13 +930,13 @@ fn user_lines_are_read_apart_and_rewritten_in_their_places() {
     assert_eq!(reason("user a\nuser b\nuser a on"), "a is a duplicate");
     assert_eq!(reason("user"), "Bad directive or wrong number of arguments");
     let lines = [b"user x on".to_vec(), b"user y off".to_vec()];
-    let new = rewrite(text.as_bytes(), &loaded.config, &lines, false);
+    let new = rewrite(text.as_bytes(), &loaded.config, &lines);
     let new = String::from_utf8(new).unwrap();
     assert!(
         new.starts_with("user x on\nport 7\nuser y off\n\n"),
         "{new}"
     );
-    let fresh = String::from_utf8(rewrite(b"", &loaded.config, &lines, false)).unwrap();
+    let fresh = String::from_utf8(rewrite(b"", &loaded.config, &lines)).unwrap();
     assert!(
         fresh.contains("REWRITE\nuser x on\nuser y off\n"),
         "{fresh}"

@@ -640,7 +640,12 @@ impl ErrorReply {
         Self::text([&start[..], rule, b"': ", reason.as_bytes()].concat())
     }
 
-    /// ACL LOAD of a file with errors.
+    /// SENTINEL FLUSHCONFIG when the next startup would not have the running settings or users.
+    pub fn sentinel_settings_not_saved(reason: &str) -> Self {
+        Self::text(format!("ERR Only the Sentinel's state was saved: {reason}"))
+    }
+
+    /// ACL LOAD of a file with errors, or ACL SAVE of one that would not load.
     pub fn acl_file(errors: &str) -> Self {
         Self::text(format!("ERR {errors}"))
     }

@@ -38,6 +38,7 @@ pub fn merge_selectors<T: AsRef<[u8]>>(rules: &[T]) -> Result<Vec<Vec<u8>>, Vec<
 
 impl Users {
     /// The users and roles of an ACL file, in place of all that are known now. `path` is how the errors call the file.
+    /// The default user gets `password` if the file does not define that user.
     ///
     /// # Errors
     /// Everything that is wrong, in one line.
@@ -45,6 +46,7 @@ impl Users {
         &self,
         text: &[u8],
         path: &str,
+        password: &[u8],
         all_channels: bool,
         catalog: &Catalog,
     ) -> Result<Users, String> {
@@ -76,7 +78,7 @@ impl Users {
             }
         }
         if loader.errors.is_empty() {
-            return Ok(self.replaced(loader.users, loader.roles, catalog));
+            return Ok(self.replaced(loader.users, loader.roles, password, catalog));
         }
         Err(loader.errors
             + "WARNING: ACL errors detected, no change to the previously active ACL rules was performed")

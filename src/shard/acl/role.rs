@@ -58,7 +58,7 @@ impl Role {
         Arc::new(self)
     }
 
-    /// The line of ACL LIST, of an ACL file and of a configuration file.
+    /// The line of ACL LIST.
     pub(super) fn line(&self) -> Vec<u8> {
         let mut line = [b"role ", self.name(), b" "].concat();
         self.permissions.describe(&mut line);

@@ -255,7 +255,7 @@ impl Selector {
         if entry.parent.is_some() {
             return Err(RuleError::WordOfSubcommand);
         }
-        if word.is_empty() {
+        if word.is_empty() || super::has_blanks(word) {
             return Err(RuleError::Syntax);
         }
         if entry.children.is_empty() {

@@ -76,8 +76,8 @@ fn the_default_user_may_do_everything_and_a_new_one_nothing() {
     assert!(!users.default_user().is_open() && users.default_user().accepts(b"pw"));
     let line = users.text();
     assert!(line.starts_with(b"user default on sanitize-payload #30c952fab122c3f9"));
-    assert!(users.config_lines(b"pw", &catalog()).is_empty());
-    assert_eq!(users.config_lines(b"", &catalog()).len(), 1);
+    assert_eq!(users.config_definitions(b"pw", &catalog()).count(), 0);
+    assert_eq!(users.config_definitions(b"", &catalog()).count(), 1);
 }
 
 #[test]
@@ -227,11 +227,16 @@ fn channels_match_by_name_and_patterns_literally() {
 fn a_file_is_taken_whole_or_not_at_all() {
     let users = Users::new(b"pw", &catalog());
     let text = b"user alice on +@all ~* &* >x\r\n\n  user bob on +get ~r (+set ~w)\n";
-    let loaded = users.loaded(text, "u.acl", false, &catalog()).unwrap();
+    let loaded = users
+        .loaded(text, "u.acl", b"pw", false, &catalog())
+        .unwrap();
     assert_eq!(loaded.iter().len(), 3);
-    assert!(loaded.default_user().is_open(), "it is not in the file");
+    assert!(
+        loaded.default_user().has_password(b"pw"),
+        "it is not in the file"
+    );
     assert_eq!(loaded.get(b"bob").unwrap().selectors().len(), 2);
-    let again = loaded.loaded(&loaded.text(), "u.acl", false, &catalog());
+    let again = loaded.loaded(&loaded.text(), "u.acl", b"pw", false, &catalog());
     let again = again.unwrap();
     assert_eq!(again.text(), loaded.text());
     assert!(
@@ -243,7 +248,9 @@ fn a_file_is_taken_whole_or_not_at_all() {
     assert!(again.default_user().is_same(loaded.default_user()));
     let bad = b"user a +nope +get ~* ~b ~c\nnouser\nuser a on\nuser b\tc on\nuser d (+get\n";
     assert_eq!(
-        users.loaded(bad, "u.acl", false, &catalog()).unwrap_err(),
+        users
+            .loaded(bad, "u.acl", b"pw", false, &catalog())
+            .unwrap_err(),
         "u.acl:1: Error in applying operation '+nope': Unknown command or category name in ACL. u.acl:1: Adding a \
          pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. Try \
          'resetkeys' to start with an empty list of patterns. u.acl:2 should start with user keyword followed by the \

@@ -318,6 +318,11 @@ impl User {
         if !self.enabled || self.needs_no_password {
             return self.enabled;
         }
+        self.has_password(password)
+    }
+
+    /// Whether this is one of its passwords, even if the user is disabled.
+    pub(super) fn has_password(&self, password: &[u8]) -> bool {
         let given = hash(password);
         self.passwords
             .iter()
@@ -409,6 +414,11 @@ impl User {
 
     /// As ACL LIST shows it, without `user` and its name.
     pub fn describe(&self) -> Vec<u8> {
+        self.describe_with(|text| self.permissions.describe(text))
+    }
+
+    /// Describes the user, and lets `describe_selectors` append the rules of its selectors.
+    pub(super) fn describe_with(&self, describe_selectors: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
         let mut text = Vec::new();
         for word in self.flags() {
             text.extend_from_slice(word.as_bytes());
@@ -419,7 +429,7 @@ impl User {
             text.extend_from_slice(hash);
             text.push(b' ');
         }
-        self.permissions.describe(&mut text);
+        describe_selectors(&mut text);
         if !self.roles.is_empty() {
             let names: Vec<&[u8]> = self.role_names().collect();
             text.push(b' ');
@@ -429,7 +439,7 @@ impl User {
         text
     }
 
-    /// The line of ACL LIST, of an ACL file and of a configuration file.
+    /// The line of ACL LIST.
     pub fn line(&self) -> Vec<u8> {
         [b"user ", self.name(), b" ", &self.describe()].concat()
     }

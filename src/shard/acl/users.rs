@@ -286,8 +286,15 @@ impl Users {
         Ok(users)
     }
 
-    /// Replaces all users and roles with those of an ACL file. A default user that the file does not name may do everything.
-    pub(super) fn replaced(&self, loaded: Vec<User>, roles: Roles, catalog: &Catalog) -> Self {
+    /// Replaces all users and roles with those of an ACL file. A default user that the file does not name may do everything, and
+    /// has `password`.
+    pub(super) fn replaced(
+        &self,
+        loaded: Vec<User>,
+        roles: Roles,
+        password: &[u8],
+        catalog: &Catalog,
+    ) -> Self {
         let mut users = Users {
             by_name: RedBlackTreeMapSync::new_sync(),
             roles,
@@ -295,7 +302,9 @@ impl Users {
             revision: self.revision,
             last_affected: Affected::All,
         };
-        users = users.with(Self::open_default(catalog));
+        users = users
+            .with(Self::open_default(catalog))
+            .with_default_password(password, catalog);
         for user in loaded {
             users = users.with(user);
         }
@@ -312,27 +321,5 @@ impl Users {
     pub fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
         let role_lines = self.roles().map(|role| role.line());
         role_lines.chain(self.iter().map(|user| user.line()))
-    }
-
-    /// What ACL SAVE writes: the lines of ACL LIST.
-    pub fn text(&self) -> Vec<u8> {
-        let mut text = Vec::new();
-        for line in self.lines() {
-            text.extend_from_slice(&line);
-            text.push(b'\n');
-        }
-        text
-    }
-
-    /// The lines that CONFIG REWRITE writes. The default user has one only when it is not what `password`
-    /// (`requirepass`) alone makes of it.
-    pub fn config_lines(&self, password: &[u8], catalog: &Catalog) -> Vec<Vec<u8>> {
-        let plain = Users::new(password, catalog);
-        let role_lines = self.roles().map(|role| role.line());
-        let user_lines = self
-            .iter()
-            .filter(|user| user != &plain.default_user())
-            .map(|user| user.line());
-        role_lines.chain(user_lines).collect()
     }
 }

@@ -93,6 +93,32 @@ def test_protected_mode_admits_private_addresses_however_the_server_is_started(i
 
 
 @pytest.mark.root
+@pytest.mark.parametrize("variable", ["SLOTWISE_PASSWORD=secret", "REDIS_ARGS=--requirepass secret --user app on"])
+@pytest.mark.parametrize("arguments, options", [
+    (["sh", "-c", "redis-server"], {}),
+    (["sh", "-c", "redis-server $REDIS_ARGS"], {}),
+    (["sh", "-c", 'redis-server --requirepass "$UNSET"'], {}),
+    ([], {"entrypoint": ["redis-server"]}),
+], ids=["shell", "passed-on", "empty-option", "kubernetes-command"])
+def test_a_password_variable_applies_however_the_server_is_started(image, data, variable, arguments, options):
+    with Container(image, {"/data": data}, *arguments, env=[variable, "REDISCLI_AUTH=secret"], **options) as container:
+        container.wait_until_healthy()
+        assert container.shell("env -u REDISCLI_AUTH redis-cli ping").startswith("NOAUTH")
+        assert container.shell("redis-cli ping") == "PONG"
+
+
+@pytest.mark.root
+def test_config_rewrite_saves_only_what_differs_from_the_defaults_of_the_image(image, data):
+    (data / "redis.conf").touch()
+    with Container(image, {"/data": data}, "/data/redis.conf", "--http-bind", "*") as container:
+        container.wait_until_healthy()
+        assert container.shell("redis-cli config rewrite") == "OK"
+        assert not re.search("protected-mode|http-port", (data / "redis.conf").read_text())
+        assert container.shell("redis-cli config set protected-mode yes; redis-cli config rewrite") == "OK\nOK"
+        assert "protected-mode yes" in (data / "redis.conf").read_text()
+
+
+@pytest.mark.root
 def test_the_configuration_file_overrides_the_defaults_and_stays_valid_for_redis(image, data, servers):
     (data / "redis.conf").write_text("protected-mode yes\n")
     with Container(image, {"/data": data}, "/data/redis.conf") as container:

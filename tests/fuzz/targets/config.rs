@@ -1,7 +1,9 @@
 //! Fuzz targets for configuration files and the command line.
 
 use slotwise_foundation::base::words;
-use slotwise_foundation::config::{Invocation, Origin, Source, Surroundings, load, rewrite};
+use slotwise_foundation::config::{
+    Config, Invocation, Origin, Rewrite, Source, Surroundings, load,
+};
 
 /// A configuration's surroundings without files.
 struct Nowhere;
@@ -39,10 +41,20 @@ fn source(text: &[u8]) -> Source<'_> {
     }
 }
 
+/// What CONFIG REWRITE writes into an empty file. Its error is ignored, because the text must be loadable even then.
+fn rewrite(config: &Config) -> Vec<u8> {
+    let mut rewrite = Rewrite::new(b"", config, false);
+    let _ = rewrite.settle(|text| match load(&[source(text)], &mut Nowhere) {
+        Ok(loaded) => Ok(loaded.config),
+        Err(error) => Err(error.to_string()),
+    });
+    rewrite.text(&[])
+}
+
 /// What CONFIG REWRITE writes for what it has written.
 fn rewritten(text: &[u8]) -> Vec<u8> {
     match load(&[source(text)], &mut Nowhere) {
-        Ok(loaded) => rewrite(b"", &loaded.config, &[], false),
+        Ok(loaded) => rewrite(&loaded.config),
         Err(error) => panic!("CONFIG REWRITE wrote what cannot be read: {error}"),
     }
 }
@@ -51,7 +63,7 @@ fn rewritten(text: &[u8]) -> Vec<u8> {
 pub fn config_text(data: &[u8]) {
     match load(&[source(data)], &mut Nowhere) {
         Ok(loaded) => {
-            let written = rewrite(b"", &loaded.config, &[], false);
+            let written = rewrite(&loaded.config);
             // An empty word at the end of a list is lost in the first round, as in Redis; then nothing changes any more.
             let twice = rewritten(&written);
             let thrice = rewritten(&twice);
@@ -80,7 +92,6 @@ pub fn config_text(data: &[u8]) {
 pub fn command_line(data: &[u8]) {
     let arguments: Vec<Vec<u8>> = data.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
     if let Invocation::Run(line) = Invocation::parse(&arguments) {
-        let sources = line.sources(None, None);
-        let _ = load(&sources, &mut Nowhere);
+        let _ = load(&[source(&line.options)], &mut Nowhere);
     }
 }

@@ -226,7 +226,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     )
-    .sensitive(),
+    .sensitive()
+    .volatile(),
     Directive::new("aclfile", None, Kind::TEXT, "", AtStart, Honoured),
     Directive::new(
         "acl-pubsub-default",
