@@ -15,7 +15,7 @@ use slotwise_store::persistence::aof::rewrite::durability;
 use slotwise_store::persistence::aof::set;
 
 use super::admin::Admin;
-use super::config_files::rewritten_config;
+use super::config_files::{current_text, rewritten_config};
 use super::context::Context;
 use super::core::Control;
 use super::descriptors::Budget;
@@ -266,7 +266,7 @@ pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: boo
             log::warn!("CONFIG REWRITE failed: {error}");
             format!("ERR Rewriting config file: {error}")
         };
-        let old = file.read().map_err(|error| failed(&error))?;
+        let old = current_text(&file.path).map_err(|error| failed(&error))?;
         let rewritten = rewritten_config(&sources, &old, &config, &users, all)
             .map_err(|error| failed(&error))?;
         // Before the file names the new `dir`: the next start reads only what it finds there.

@@ -19,5 +19,6 @@ pub use load_users::configured_users;
 pub(crate) use load_users::reloaded_users;
 pub(crate) use rewrite::rewritten_config;
 pub(crate) use save_users::save_users;
+pub(crate) use sources::current_text;
 pub use sources::{ConfigFile, ConfigSources};
 pub use system::TakeLine;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use slotwise_dispatch::table::catalog;
-use slotwise_foundation::config::{Config, Loaded, Rewrite};
+use slotwise_foundation::config::{Config, Loaded, Rewrite, is_sensitive};
 use slotwise_shard::acl::{Definition, Users};
 
 use super::load_users::configured_users;
@@ -33,13 +33,14 @@ pub(crate) fn rewritten_config(
 ) -> Result<Rewritten, String> {
     let config = &config_to_save(config, users);
     let mut rewrite = Rewrite::new(old, config, all);
-    // This text has no users or roles, so all that are loaded come from the other sources.
-    let others = sources.next_startup(&rewrite.text(&[]))?;
-    // A relative `--dir` starts at the `dir` of the file, so saving its result would move the data one level down.
-    if others.config.dir != config.dir && others.config.dir.starts_with(&config.dir) {
+    // Saving the result of a relative `--dir` would make the next startup apply it twice, and miss the data.
+    let has_relative_dir = sources.has_relative_dir();
+    if has_relative_dir {
         rewrite.leave_untouched("dir");
     }
     rewrite.settle(|text| sources.file_alone(text, config))?;
+    // This text has no users or roles, so all that are loaded come from the other sources.
+    let others = sources.next_startup(&rewrite.text(&[]))?;
     let text = rewrite.text(&user_lines(config, users, &others));
 
     let next = sources.next_startup(&text)?;
@@ -47,8 +48,15 @@ pub(crate) fn rewritten_config(
         return Err(format!("the next startup would refuse '{name}': {reason}"));
     }
     let mut warnings = Vec::new();
-    for directive in rewrite.differences(&next.config) {
-        let name = directive.name;
+    let mut overridden: Vec<&str> = rewrite
+        .differences(&next.config)
+        .iter()
+        .map(|directive| directive.name)
+        .collect();
+    if has_relative_dir && next.config.dir != config.dir {
+        overridden.push("dir");
+    }
+    for name in overridden {
         let location = next
             .locations
             .of_directive(name)
@@ -56,7 +64,7 @@ pub(crate) fn rewritten_config(
         let reason = format!(
             "at the next startup, {location} would override the running value of '{name}'. Change or remove it there"
         );
-        match directive.sensitive {
+        match is_sensitive(name.as_bytes()) {
             true => return Err(reason + ", and restart the server"),
             false => warnings.push(reason),
         }

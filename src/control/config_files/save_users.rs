@@ -14,7 +14,7 @@ use slotwise_shard::acl::Users;
 
 use super::load_users::password_location;
 use super::rewrite::{config_to_save, first_difference};
-use super::sources::ConfigSources;
+use super::sources::{ConfigSources, current_text};
 
 /// Writes the ACL file, unless the next startup would then fail or have other users.
 pub(crate) fn save_users(
@@ -36,7 +36,7 @@ pub(crate) fn save_users(
         return sys::replace_file(path, &text).map_err(write_failed);
     };
     // In this order, a crash between the two writes stops the next startup. In the other, it could leave the server open.
-    let old_text = std::fs::read(path).unwrap_or_default();
+    let old_text = current_text(path).map_err(write_failed)?;
     sys::replace_file(path, &text).map_err(write_failed)?;
     if let Err(error) = sys::replace_file(&file.path, &config_text) {
         sys::replace_file(path, &old_text).map_err(write_failed)?;
@@ -73,8 +73,7 @@ fn updated_config_text(
     users: &Users,
 ) -> Result<Option<Vec<u8>>, String> {
     let old = match &sources.file {
-        Some(file) => file
-            .read()
+        Some(file) => current_text(&file.path)
             .map_err(|error| format!("can't check 'requirepass' in '{}': {error}", file.name))?,
         None => Vec::new(),
     };

@@ -1,7 +1,7 @@
 //! Everything that a configuration is loaded from: defaults, the file with its includes, and the sources that override the file.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use slotwise_foundation::config::{Config, LoadError, Loaded, Origin, Source, load};
 use slotwise_sentinel::is_sentinel_line;
@@ -16,13 +16,11 @@ pub struct ConfigFile {
     pub path: PathBuf,
 }
 
-impl ConfigFile {
-    /// Its current text, which is empty if the file has been deleted since startup.
-    pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
-        match std::fs::read(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            read => read,
-        }
+/// The current text of a file that is about to be replaced. It is empty if the file has been deleted since startup.
+pub(crate) fn current_text(path: &Path) -> io::Result<Vec<u8>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        read => read,
     }
 }
 
@@ -65,6 +63,13 @@ impl ConfigSources {
         let defaults = (self.defaults)(config);
         let loaded = self.load_between(defaults, text, &[], &mut |_, _, line| self.skips(line));
         Ok(loaded.map_err(startup_failure)?.config)
+    }
+
+    /// Whether the overrides have a relative `dir`, which starts at the `dir` of the file.
+    pub(super) fn has_relative_dir(&self) -> bool {
+        let dir_after = |text| self.next_startup(text).map(|loaded| loaded.config.dir);
+        dir_after(b"dir /probe")
+            .is_ok_and(|dir| dir.starts_with("/probe") && dir != Path::new("/probe"))
     }
 
     fn skips(&self, line: &[u8]) -> bool {

@@ -10,7 +10,7 @@ use slotwise_foundation::config::Config;
 use slotwise_sentinel::{self as sentinel, Sentinel};
 use slotwise_shard::acl::Users;
 
-use crate::config_files::{ConfigSources, rewritten_config};
+use crate::config_files::{ConfigSources, current_text, rewritten_config};
 
 /// The configuration file, without which a Sentinel cannot run: it keeps its votes there.
 pub struct SentinelFile {
@@ -40,7 +40,7 @@ impl SentinelFile {
         users: &Users,
     ) -> std::io::Result<()> {
         let file = self.sources.file.as_ref().expect("a Sentinel has a file");
-        let old = file.read()?;
+        let old = current_text(&file.path)?;
         let text = match rewritten_config(&self.sources, &old, config, users, false) {
             Ok(rewritten) => {
                 self.settings_error = None;

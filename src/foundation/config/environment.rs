@@ -3,6 +3,7 @@
 use crate::base::words;
 
 use super::command_line::CommandLine;
+use super::file::is_acl_keyword;
 
 /// The password of a server or Sentinel, and the one that it gives to its peers.
 pub const PASSWORD_VARIABLE: &str = "SLOTWISE_PASSWORD";
@@ -40,16 +41,12 @@ pub fn redis_args_options(value: &[u8], command_line: &CommandLine) -> Result<Ve
             "{REDIS_ARGS_VARIABLE} must begin with an option, such as --requirepass. Remove any quotes around its value."
         ));
     }
-    let passed_names: Vec<&[u8]> = lines(&command_line.options)
+    let passed: Vec<_> = lines(&command_line.options)
         .filter(|option| !is_empty_password(option))
-        .map(name_of)
+        .map(subject_of)
         .collect();
-    let is_passed = |option: &[u8]| {
-        let mut names = passed_names.iter();
-        names.any(|name| name.eq_ignore_ascii_case(name_of(option)))
-    };
     let missing: Vec<&[u8]> = lines(&variable.options)
-        .filter(|option| !is_passed(option))
+        .filter(|option| !passed.contains(&subject_of(option)))
         .collect();
     Ok(missing.join(&b'\n'))
 }
@@ -58,9 +55,15 @@ fn lines(options: &[u8]) -> impl Iterator<Item = &[u8]> {
     options.split(|byte| *byte == b'\n')
 }
 
-fn name_of(option: &[u8]) -> &[u8] {
-    let name = option.split(u8::is_ascii_whitespace).next();
-    name.unwrap_or(option)
+/// What an option is about: its name, followed by the name of the user or role if it defines one.
+fn subject_of(option: &[u8]) -> Vec<Vec<u8>> {
+    let mut arguments = words::split(option).unwrap_or_default();
+    if let Some(name) = arguments.first_mut() {
+        name.make_ascii_lowercase();
+        let length = if is_acl_keyword(name) { 2 } else { 1 };
+        arguments.truncate(length);
+    }
+    arguments
 }
 
 /// A shell command produces this option from `--requirepass "$UNSET"`. It must not hide the password of the variable.

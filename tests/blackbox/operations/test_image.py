@@ -93,13 +93,15 @@ def test_protected_mode_admits_private_addresses_however_the_server_is_started(i
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("variable", ["SLOTWISE_PASSWORD=secret", "REDIS_ARGS=--requirepass secret --user app on"])
+@pytest.mark.parametrize("variable", ["SLOTWISE_PASSWORD=secret", "REDIS_ARGS=--requirepass secret --user app on",
+                                      "REDIS_ARGS=--user default on >secret +@all"])
 @pytest.mark.parametrize("arguments, options", [
     (["sh", "-c", "redis-server"], {}),
     (["sh", "-c", "redis-server $REDIS_ARGS"], {}),
     (["sh", "-c", 'redis-server --requirepass "$UNSET"'], {}),
+    (["sh", "-c", "redis-server --user other on"], {}),
     ([], {"entrypoint": ["redis-server"]}),
-], ids=["shell", "passed-on", "empty-option", "kubernetes-command"])
+], ids=["shell", "passed-on", "empty-option", "other-user", "kubernetes-command"])
 def test_a_password_variable_applies_however_the_server_is_started(image, data, variable, arguments, options):
     with Container(image, {"/data": data}, *arguments, env=[variable, "REDISCLI_AUTH=secret"], **options) as container:
         container.wait_until_healthy()

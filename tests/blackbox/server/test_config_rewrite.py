@@ -67,6 +67,14 @@ def test_a_relative_include_is_still_found_after_dir_has_changed(servers, scratc
     assert_survives(server, "CONFIG GET dir timeout")
 
 
+def test_dir_overrides_an_included_file(servers, scratch):
+    (scratch / "data").mkdir()
+    (scratch / "more.conf").write_text(f"dir {scratch}/data\n")
+    server = start(configured(servers, f"enable-protected-configs yes\ninclude {scratch}/more.conf\n"))
+    assert run(server, ("CONFIG", "SET", "dir", str(scratch))) == b"OK"
+    assert_survives(server, "CONFIG GET dir")
+
+
 def test_options_that_build_on_the_file_yield_the_same_settings(servers):
     server = configured(servers, "", "--dir", "data", "--save", "60", "1")
     Path(server.dir, "data").mkdir()
