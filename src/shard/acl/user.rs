@@ -4,8 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use ring::digest::{SHA256, digest};
-
+use slotwise_foundation::base::password::{PasswordHash, hash};
 use slotwise_foundation::resp::request::Args;
 
 use super::catalog::Catalog;
@@ -16,13 +15,8 @@ use super::role::{self, Role, Roles};
 use super::selector::{Need, Selector};
 use super::users::Users;
 
-/// Hexadecimal digits of a password's SHA-256.
-const HASH_DIGITS: usize = 64;
-
 /// The start of the rule that lists a user's roles.
 const ROLE_RULE: &[u8] = b"role=";
-
-type Hash = [u8; HASH_DIGITS];
 
 /// A user as of one moment: changes make another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +27,7 @@ pub struct User {
     enabled: bool,
     needs_no_password: bool,
     sanitizes_payload: bool,
-    passwords: Vec<Hash>,
+    passwords: Vec<PasswordHash>,
     permissions: Permissions,
     /// The current versions of the roles that the user holds, sorted by name.
     roles: Vec<Arc<Role>>,
@@ -292,12 +286,12 @@ impl User {
         Ok(())
     }
 
-    fn add_password(&mut self, hash: Hash) {
+    fn add_password(&mut self, hash: PasswordHash) {
         self.passwords.push(hash);
         self.needs_no_password = false;
     }
 
-    fn remove_password(&mut self, hash: &Hash) -> Result<(), RuleError> {
+    fn remove_password(&mut self, hash: &PasswordHash) -> Result<(), RuleError> {
         if !self.passwords.contains(hash) {
             return Err(RuleError::NoSuchPassword);
         }
@@ -483,21 +477,8 @@ fn check_selector(selector: &Selector, asked: &Asked<'_>) -> Result<(), Denial> 
 }
 
 /// The hexadecimal SHA-256 of a password.
-fn hash(password: &[u8]) -> Hash {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut digits = [0; HASH_DIGITS];
-    for (pair, byte) in digits
-        .chunks_exact_mut(2)
-        .zip(digest(&SHA256, password).as_ref())
-    {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
-    digits
-}
-
-fn checked_hash(digits: &[u8]) -> Result<Hash, RuleError> {
-    let hash: Hash = digits.try_into().map_err(|_| RuleError::BadHash)?;
+fn checked_hash(digits: &[u8]) -> Result<PasswordHash, RuleError> {
+    let hash: PasswordHash = digits.try_into().map_err(|_| RuleError::BadHash)?;
     match hash
         .iter()
         .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
@@ -508,7 +489,7 @@ fn checked_hash(digits: &[u8]) -> Result<Hash, RuleError> {
 }
 
 /// Compares to the end whatever comes, so that time says nothing about where the first difference is.
-fn is_same_hash(a: &Hash, b: &Hash) -> bool {
+fn is_same_hash(a: &PasswordHash, b: &PasswordHash) -> bool {
     let difference = a
         .iter()
         .zip(b)
