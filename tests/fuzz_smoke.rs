@@ -339,9 +339,11 @@ fn lossless_messages_and_files() {
         &[b'a'; 40],
     ];
     let greeting = slotwise_foundation::resp::encode_command(&words);
+    let credentials = slotwise_foundation::resp::encode_command(&[b"peer", &[1; 32], &[2; 272]]);
     let seeds = [
         &file[..file.len() - 8],
         &greeting,
+        &credentials,
         b"-the password is wrong\r\n",
         include_bytes!("data/lossless/record.bin"),
         include_bytes!("data/lossless/proposal.bin"),

@@ -14,7 +14,7 @@ use slotwise_foundation::base::sort::ColdSort;
 
 /// How a hello has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Route {
+pub enum Route {
     /// From a client of this Sentinel's port.
     Direct,
     /// Through the channel of a watched server.
@@ -67,7 +67,7 @@ fn known_address(primary: &Primary, address: Address) -> Option<Address> {
 impl Sentinel {
     /// A hello has come, through a watched server or directly from a Sentinel. A malformed one, or one about a primary
     /// that is not watched here, is ignored.
-    pub(super) fn hello(&mut self, text: &str, route: Route, now: i64) {
+    pub fn hello(&mut self, text: &str, route: Route, now: i64) {
         self.on_hello(text, route, now, now);
     }
 

@@ -41,6 +41,7 @@ mod vote;
 mod watch;
 
 use address::Address;
+pub use hello::Route;
 pub use own::{Action, Level, Surroundings, Turn};
 pub use scripts::Ending;
 pub use settings::{SettingError, rewrite};

@@ -1,9 +1,10 @@
 //! Fuzz targets for the messages that cluster nodes and Sentinels receive.
 
+use slotwise_cluster::login::{self, Credentials, Parsed};
 use slotwise_cluster::packet::{self, Body, Frame, Packet};
-use slotwise_cluster::standalone::{self, Greeting, Parsed};
+use slotwise_cluster::standalone::Greeting;
 use slotwise_foundation::resp::value::Value as ServerReply;
-use slotwise_sentinel::{Sentinel, rewrite as rewrite_sentinel};
+use slotwise_sentinel::{Route, Sentinel, rewrite as rewrite_sentinel};
 
 /// The arguments of CLUSTER SYNCSLOTS, separated by commas: a message that is accepted can be encoded.
 pub fn migration_message(data: &[u8]) {
@@ -22,7 +23,25 @@ pub fn rebalance(data: &[u8]) {
     }
 }
 
-/// A message of lossless failover, the content of its file, or the greeting in a group: what is accepted survives encoding.
+/// The fields of a login's message survive encoding, and no credentials in them fit a password that the sender does not know.
+fn login_message(data: &[u8]) {
+    let Parsed::Complete(login::Message::Fields(fields), _) = login::Message::parse(data) else {
+        return;
+    };
+    if let Some(credentials) = Credentials::from_fields(&fields) {
+        assert!(credentials.open(&[0; 32], &[b'0'; 64]).is_none());
+    }
+    if let Some(greeting) = Greeting::from_fields(fields) {
+        let message = greeting.into_message();
+        let bytes = message.to_bytes();
+        assert_eq!(
+            login::Message::parse(&bytes),
+            Parsed::Complete(message, bytes.len())
+        );
+    }
+}
+
+/// A message of lossless failover, the content of its file, or a message of a login: what is accepted survives encoding.
 pub fn lossless(data: &[u8]) {
     use slotwise_cluster::lossless::file::DurableState;
     use slotwise_cluster::lossless::message::Envelope;
@@ -30,14 +49,7 @@ pub fn lossless(data: &[u8]) {
         let payload = &envelope.to_packet()[packet::layout::LIGHT_MODULE..];
         assert_eq!(Envelope::from_payload(payload), Some(envelope));
     }
-    let _ = standalone::parse_answer(data);
-    if let Parsed::Complete(greeting, _) = Greeting::parse(data) {
-        let bytes = greeting.to_bytes();
-        assert_eq!(
-            Greeting::parse(&bytes),
-            Parsed::Complete(greeting, bytes.len())
-        );
-    }
+    login_message(data);
     let file = [
         data,
         &slotwise_foundation::base::crc64::crc64(data).to_le_bytes(),
@@ -136,7 +148,9 @@ pub fn sentinel_replies(data: &[u8]) {
     let lines = ["monitor p 10.0.0.1 6379 2"];
     let lines = lines.map(|line| line.split(' ').map(str::to_owned).collect());
     sentinel.load(&lines, 0).expect("these lines are right");
-    sentinel.hello(&String::from_utf8_lossy(data), 1);
+    for route in [Route::Published, Route::Direct] {
+        sentinel.hello(&String::from_utf8_lossy(data), route, 1);
+    }
     let _ = rewrite_sentinel(data, sentinel.lines());
 }
 
