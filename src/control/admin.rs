@@ -7,7 +7,7 @@ use slotwise_foundation::base::pool::{Pending, Pool};
 use slotwise_foundation::config::Config;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreMessage};
 
-use super::config_files::ConfigSources;
+use super::config_files::{ConfigSources, SavedRole};
 use super::context::Context;
 use super::core::Control;
 use super::title::ProcessTitle;
@@ -18,6 +18,7 @@ type Step = Box<dyn FnOnce(&mut Control) + Send>;
 /// The CONFIG and ACL commands in progress.
 pub(super) struct Admin {
     sources: Arc<ConfigSources>,
+    saved_role: Arc<SavedRole>,
     title: Option<ProcessTitle>,
     worker: Pool,
     /// The next step of the change that waits for the worker.
@@ -27,9 +28,10 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub fn new(sources: Arc<ConfigSources>, title: Option<ProcessTitle>) -> Self {
+    pub fn new(sources: Arc<ConfigSources>, config: &Config, title: Option<ProcessTitle>) -> Self {
         Admin {
             sources,
+            saved_role: Arc::new(SavedRole::new(config)),
             title,
             worker: Pool::serial("admin"),
             running: None,
@@ -40,6 +42,11 @@ impl Admin {
     /// Where the configuration came from.
     pub fn sources(&self) -> Arc<ConfigSources> {
         self.sources.clone()
+    }
+
+    /// The role that the configuration file has.
+    pub fn saved_role(&self) -> Arc<SavedRole> {
+        self.saved_role.clone()
     }
 
     pub fn update_title(&mut self, config: &Config) {

@@ -15,6 +15,7 @@ use slotwise_store::persistence::aof::rewrite::durability;
 use slotwise_store::persistence::aof::set;
 
 use super::admin::Admin;
+use super::cluster::bus_login_obstacle;
 use super::config_files::{current_text, rewritten_config};
 use super::context::Context;
 use super::core::Control;
@@ -209,6 +210,11 @@ fn validate(
         IpText::announced(&changed.config.cluster_announce_ip)
             .map_err(|reason| SetError::failed(name, reason))?;
     }
+    if !cx.config.cluster_bus_port_protected_mode
+        && let Some(reason) = bus_login_obstacle(&changed.config, &cx.users)
+    {
+        return Err(SetError::failed("cluster-bus-port-protected-mode", reason));
+    }
     for warning in &changed.warnings {
         log::warn!("{warning}");
     }
@@ -257,6 +263,7 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
 /// CONFIG REWRITE.
 pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: bool) {
     let sources = admin.sources();
+    let saved_role = admin.saved_role();
     let (server, config, users) = (cx.server.clone(), cx.config.clone(), cx.users.clone());
     admin.save(cx, asker, move || {
         let file = sources.file.as_ref();
@@ -267,11 +274,20 @@ pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: boo
             format!("ERR Rewriting config file: {error}")
         };
         let old = current_text(&file.path).map_err(|error| failed(&error))?;
-        let rewritten = rewritten_config(&sources, &old, &config, &users, all)
-            .map_err(|error| failed(&error))?;
+        let rewritten =
+            rewritten_config(&sources, &old, &config, &users, all).map_err(|reason| {
+                match saved_role.save_if_changed(&file.path, &old, &config) {
+                    Ok(false) => failed(&reason),
+                    Ok(true) => failed(&format!("{reason}. Only 'replicaof' was saved")),
+                    Err(error) => failed(&format!(
+                        "{reason}. 'replicaof' was not saved either: {error}"
+                    )),
+                }
+            })?;
         // Before the file names the new `dir`: the next start reads only what it finds there.
         let has_moved = relocate_aof(&server, &config).map_err(|error| failed(&error))?;
         sys::replace_file(&file.path, &rewritten.text).map_err(|error| failed(&error))?;
+        saved_role.note_saved(&config);
         for warning in rewritten.warnings {
             log::warn!("CONFIG REWRITE has saved the file, but {warning}.");
         }

@@ -131,6 +131,7 @@ impl Control {
         }
         Control {
             balance: Balance::new(parts.shared_cpus, cx.links.shards(), cx.config.move_clients),
+            admin: Admin::new(parts.sources, &cx.config, parts.title),
             cx,
             acceptor,
             replication,
@@ -140,7 +141,6 @@ impl Control {
             memory_limit: MemoryLimit::new(),
             pruning: Pruning::new(),
             backup: Backup::default(),
-            admin: Admin::new(parts.sources, parts.title),
             terminate: parts.terminate,
             allocation: Allocation::of_this_thread(),
             held_before: 0,

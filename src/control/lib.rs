@@ -62,7 +62,7 @@ pub mod web;
 mod window;
 
 pub use self::core::{Control, ControlParts};
-pub use cluster::{ClusterBoot, withdraw_proof};
+pub use cluster::{ClusterBoot, bus_login_obstacle, withdraw_proof};
 pub use config_files::{ConfigFile, ConfigSources, TakeLine, configured_users};
 pub use listen::{Listener, listen};
 pub use memory_limit::apply_memory_limit;

@@ -4,9 +4,11 @@
 
 use std::sync::Arc;
 
+use slotwise_control::bus_login_obstacle;
 use slotwise_dispatch::table;
 use slotwise_foundation::config::{CommandLine, Loaded};
 use slotwise_io::tls;
+use slotwise_shard::acl::Users;
 use slotwise_store::tier::Disk;
 
 use super::boot::enter_directory;
@@ -27,7 +29,8 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
     loaded
         .warnings
         .extend(writable::check_data_directory(config)?);
-    named_files(&loaded)?;
+    let users = named_files(&loaded)?;
+    loaded.warnings.extend(bus_login_obstacle(config, &users));
     cpu_list::parse(&config.server_cpulist)?;
     let shards = Placement::new(config, &Host::detect())?.shards;
     loaded.warnings.extend(Disk::check(config, shards)?);
@@ -46,15 +49,15 @@ pub(super) fn sentinel(line: &CommandLine) -> Result<Vec<String>, String> {
     Ok(read.loaded.warnings)
 }
 
-/// The log file, the ACL file and the certificates.
-fn named_files(loaded: &Loaded) -> Result<(), String> {
+/// Checks the log file, the ACL file and the certificates, and returns the users.
+fn named_files(loaded: &Loaded) -> Result<Users, String> {
     let config = &loaded.config;
     if let Some(path) = &config.logfile {
         writable::check_log_file(path)?;
     }
-    initial_users(loaded)?;
+    let users = initial_users(loaded)?;
     let context = tls::Context::of(&Arc::new(config.clone()));
     context
-        .map(drop)
+        .map(|_| users)
         .map_err(|error| format!("Failed to configure TLS: {error}"))
 }

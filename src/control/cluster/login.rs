@@ -31,7 +31,7 @@ const WRONG_PASSWORD: &str = "the password or the user is wrong. Give all server
 const NO_PASSWORD: &str =
     "this node has no password to log in with. Set 'masteruser' and 'masterauth'";
 const NO_LOGIN: &str = "the link did not begin with a login. Give all nodes the same password";
-const NO_ANSWER: &str = "the link was closed without an answer to the login. That is harmless while the node loads its data";
+const NO_ANSWER: &str = "it closed the link without an answer, so it either knows no login or is still loading its data";
 const MIXED_CLUSTERS: &str = "Nodes of Slotwise 0.6, Redis and Valkey cannot log in: while the cluster has such a node, set \
     'cluster-bus-port-protected-mode no' on the other nodes";
 
@@ -91,6 +91,8 @@ pub(super) struct Logins {
     demanded_by: HashSet<SocketAddr>,
     /// Until when links without a login are kept, once this node demands one.
     anonymous_until_ms: i64,
+    /// What was last logged about why this node cannot log in.
+    obstacle: Option<String>,
 }
 
 /// Whether a user may use the bus, which gives access to all data as replication does.
@@ -105,25 +107,41 @@ fn requires_password(users: &Users) -> bool {
         || !may_replicate(default_user) && users.iter().any(|user| user.passwords().len() > 0)
 }
 
-/// Whether this cluster node takes only links on which the other node has logged in.
-fn demands_login(cx: &Context) -> bool {
-    let config = &cx.config;
+/// Whether a cluster node takes only links on which the other node has logged in.
+fn demands_login(config: &Config, users: &Users) -> bool {
     config.cluster_enabled
         && config.cluster_bus_port_protected_mode
         && !config.tls_cluster
-        && requires_password(&cx.users)
+        && requires_password(users)
+}
+
+/// Why a cluster node that demands a login could not log in to nodes with the same users, and what to do about it.
+pub fn bus_login_obstacle(config: &Config, users: &Users) -> Option<String> {
+    if !demands_login(config, users) {
+        return None;
+    }
+    let reason = match users.get(config.bus_user()) {
+        _ if config.bus_password().is_empty() => NO_PASSWORD.to_owned(),
+        Some(user) if !may_replicate(user) => lacks_permission(user),
+        _ => return None,
+    };
+    Some(format!(
+        "The cluster bus demands a login unless 'cluster-bus-port-protected-mode' is 'no', but {reason}"
+    ))
+}
+
+fn lacks_permission(user: &User) -> String {
+    match user.name() {
+        b"default" => "the default user lacks the permission +psync. Set 'masteruser' and 'masterauth' to a user that has it",
+        _ => "'masteruser' lacks the permission +psync",
+    }
+    .to_owned()
 }
 
 /// Says at startup what the other nodes need in order to reach this one.
 pub(super) fn log_requirements(cx: &Context) {
-    if !demands_login(cx) {
-        return;
-    }
-    log::info!("The cluster bus takes only nodes that log in. {MIXED_CLUSTERS}.");
-    if cx.config.bus_password().is_empty() {
-        log::warn!(
-            "Can't reach other cluster nodes: {NO_PASSWORD}, or 'cluster-bus-port-protected-mode no'."
-        );
+    if demands_login(&cx.config, &cx.users) {
+        log::info!("The cluster bus takes only nodes that log in. {MIXED_CLUSTERS}.");
     }
 }
 
@@ -138,7 +156,7 @@ fn check_user(users: &Users, name: &[u8], password: &[u8]) -> Result<(), String>
     match users.get(name).filter(|user| user.accepts(password)) {
         None => Err(WRONG_PASSWORD.to_owned()),
         Some(user) if may_replicate(user) => Ok(()),
-        Some(_) => Err("'masteruser' lacks the permission +psync".to_owned()),
+        Some(user) => Err(lacks_permission(user)),
     }
 }
 
@@ -154,7 +172,7 @@ fn check_address(cx: &Context, socket: &Socket) -> Result<(), String> {
 
 /// Checks a link that begins with a packet.
 fn check_anonymous(cx: &Context, socket: &Socket) -> Result<(), String> {
-    if demands_login(cx) {
+    if demands_login(&cx.config, &cx.users) {
         return Err(format!("{NO_LOGIN}. {MIXED_CLUSTERS}"));
     }
     match cx.config.cluster_bus_port_protected_mode {
@@ -177,7 +195,7 @@ fn check_credentials(
     let opened = (hashes.chain(own_hash.as_ref().map(|hash| &hash[..])))
         .find_map(|hash| credentials.open(challenge, hash))
         .ok_or(WRONG_PASSWORD)?;
-    if demands_login(cx) {
+    if demands_login(&cx.config, &cx.users) {
         check_user(&cx.users, credentials.user, &opened.password)?;
     }
     Ok(opened.proof)
@@ -201,7 +219,7 @@ impl Bus {
             return (Stage::Trusted, None);
         }
         let is_demanded = address.is_some_and(|address| self.logins.demanded_by.remove(&address));
-        match is_demanded || demands_login(cx) {
+        match is_demanded || demands_login(&cx.config, &cx.users) {
             true => (Stage::Challenge, Some(Message::field(REQUEST))),
             false => (Stage::FirstReply, None),
         }
@@ -290,7 +308,7 @@ impl Bus {
             (Stage::Proof(attempt), Some(Message::Fields(fields)))
                 if attempt.is_proven_by(fields.first()?) =>
             {
-                if !demands_login(cx) {
+                if !demands_login(&cx.config, &cx.users) {
                     self.logins.demanded_by.extend(peer_address(socket));
                 }
                 Ok((Stage::Trusted, None))
@@ -334,8 +352,16 @@ impl Bus {
 
     /// Closes the links whose login has taken too long, and those without a login once this node demands one.
     pub(super) fn close_unauthenticated(&mut self, cx: &Context, now_ms: i64) {
-        let demands_login = demands_login(cx);
-        if !demands_login {
+        let demands_login = demands_login(&cx.config, &cx.users);
+        let obstacle = bus_login_obstacle(&cx.config, &cx.users);
+        if obstacle != self.logins.obstacle {
+            if let Some(obstacle) = &obstacle {
+                log::warn!("{obstacle}. Until then, this node cannot open links to other nodes.");
+            }
+            self.logins.obstacle = obstacle;
+        }
+        // A node that could not replace its links keeps them, so that a change of the users does not take the cluster down.
+        if !demands_login || self.logins.obstacle.is_some() {
             self.logins.anonymous_until_ms = match cx.config.cluster_bus_port_protected_mode {
                 true => now_ms + LOGIN_MS,
                 false => now_ms,

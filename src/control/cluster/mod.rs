@@ -79,6 +79,7 @@ pub(super) use departure::Departure;
 use file::LockedFile;
 use held::Saves;
 use links::{PendingOperations, Wire};
+pub use login::bus_login_obstacle;
 use maps::LateReplies;
 pub use raft_file::{FinalState, withdraw_proof};
 use setslot::Unacknowledged;

@@ -5,6 +5,7 @@ import socket
 
 import pytest
 from cluster_kit import DEBUG, ask, configure, detect_failures, field, is_ok, join, kill, know_each_other, lines, log_of, node_id, ready, shut_down
+from config_kit import check_config
 from ports import BUS_OFFSET
 from process_kit import read_to_end
 from support import WAIT_SECONDS_MIN, Client, encode, wait_until
@@ -134,7 +135,7 @@ def test_a_cluster_with_other_servers_needs_the_setting_and_says_so(servers, clu
     configure([other], "requirepass", PASSWORD)
     other.login = (PASSWORD,)
     meet(ours, other)
-    wait_for_log(ours, "the link was closed without an answer to the login")
+    wait_for_log(ours, "it closed the link without an answer")
     configure([ours], MODE, "no")
     meet(ours, other)
     wait_until(lambda: know_each_other([ours, other]), 20, "the nodes to meet")
@@ -183,6 +184,31 @@ def test_links_without_a_login_end_after_a_password_was_set(servers):
     member, stranger = formed([node(servers, login=()) for _ in range(2)])
     configure([member], "requirepass", PASSWORD)
     wait_until(lambda: "Can't log in" in log_of(stranger), 60, "the links to be closed")
+
+
+@pytest.mark.parametrize("options, reason", [
+    pytest.param((*PROTECTED, "--user", "default", "on", f">{PASSWORD}", "+@all", "-@dangerous"), "default user lacks the permission +psync", id="permission"),
+    pytest.param(("--user", "default", "off"), "this node has no password to log in with", id="password"),
+])
+def test_a_node_that_could_not_log_in_warns_and_does_not_turn_the_protection_on(servers, options, reason):
+    member = node(servers, *options, *ADMIN, login=("admin", PASSWORD))
+    wait_for_log(member, reason)
+    member.env = {}
+    result = check_config(member)
+    assert result.returncode == 0 and reason in result.stdout + result.stderr
+    configure([member], MODE, "no")
+    assert reason.encode() in ask(member, "CONFIG", "SET", MODE, "yes")
+    assert ask(member, "CONFIG", "SET", MODE, "yes", "masteruser", "admin", "masterauth", PASSWORD) == b"OK"
+
+
+def test_a_cluster_keeps_its_links_until_its_nodes_can_log_in(servers):
+    nodes = formed([node(servers, *ADMIN, login=("admin", PASSWORD)) for _ in range(2)])
+    for member in nodes:
+        assert ask(member, "ACL", "SETUSER", "default", "off", "resetpass") == b"OK"
+    end_of_grace = field(nodes[0], "uptime_in_seconds") + 22
+    wait_until(lambda: field(nodes[0], "uptime_in_seconds") > end_of_grace, 60, "the time for a login to pass")
+    wait_for_pings(nodes)
+    assert "Until then, this node cannot open links" in log_of(nodes[0])
 
 
 def test_a_restarted_primary_that_is_shut_out_takes_no_writes(servers):

@@ -135,3 +135,18 @@ def test_a_change_of_a_definition_in_another_source_is_refused(servers, change, 
     server = start(configured(servers, "include users.conf\n", "--user", "option", "on", files={"users.conf": included}))
     assert run(server, change) in (b"OK", 1)
     assert_refused(server, "CONFIG REWRITE", *expected)
+
+
+@pytest.mark.parametrize("edit", ["user report on >secret +get\n", "no-such-directive\n"], ids=["new-user", "mistake"])
+def test_a_new_role_is_saved_even_if_the_rest_is_refused(servers, port, edit):
+    server = start(configured(servers, f"replicaof 127.0.0.1 {port}\ninclude more.conf\n", files={"more.conf": ""}))
+    included = Path(server.dir, "more.conf")
+    for command, role in [("REPLICAOF NO ONE", b"master"), (f"REPLICAOF 127.0.0.1 {port}", b"slave")]:
+        included.write_text(edit)
+        assert_refused(server, "CONFIG REWRITE")
+        with server.client() as client:
+            *_, [_, reply] = client.pipeline([("MULTI",), command.split(), ("CONFIG", "REWRITE"), ("EXEC",)])
+        assert b"Only 'replicaof' was saved" in reply
+        assert_refused(server, "CONFIG REWRITE")
+        included.write_text("")
+        assert run(start(server), "ROLE")[0] == role
