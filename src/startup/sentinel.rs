@@ -13,7 +13,7 @@ use slotwise_control::{
 use slotwise_dispatch::table;
 use slotwise_foundation::base::{clock, huge_pages, sys, words};
 use slotwise_foundation::config::{
-    CommandLine, LoadError, Loaded, Origin, PASSWORD_VARIABLE, Supervised,
+    CommandLine, LoadError, Loaded, Origin, PASSWORD_VARIABLE, ProtectedMode, Supervised,
 };
 use slotwise_sentinel::{Sentinel, declare_the_same, host_names, is_sentinel_line, text};
 use slotwise_shard::{About, ServerState};
@@ -131,7 +131,7 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     let mut collector = Collector::default();
     let mut take_line =
         |origin: Origin<'_>, number, line: &[u8]| collector.take_line(origin, number, line);
-    let loaded = sources
+    let mut loaded = sources
         .load(&text, &mut take_line)
         .map_err(|error| error.to_string())?;
     if let Some(password) = variable(PASSWORD_VARIABLE) {
@@ -140,6 +140,12 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     if loaded.config.wants_lossless() {
         return Err("Can't use 'cluster-lossless yes' or 'group-name' in a Sentinel, which can promote a replica that lacks writes. \
             Start three servers with 'group-name' and 'group-members' instead: they answer as Sentinels themselves".to_owned());
+    }
+    if loaded.config.protected_mode == ProtectedMode::No && loaded.config.requirepass.is_empty() {
+        loaded.warnings.push(
+            "This Sentinel has 'protected-mode no' and no 'requirepass'. Unless ACL rules or a firewall protect it, remove that line."
+                .to_owned(),
+        );
     }
     Ok(Read {
         loaded,

@@ -60,6 +60,19 @@ pub(crate) fn reloaded_users(
 ) -> Result<Users, String> {
     let password = &config.requirepass;
     let users = read_acl_file(current, config, path)?;
+    // A file without a default user would give it back the password that ACL SETUSER has replaced.
+    if current.contradict(password)
+        && !users.contradict(password)
+        && read_acl_file(current, &config.without_password(), path)?
+            .default_user()
+            .is_open()
+    {
+        return Err(format!(
+            "ACL SETUSER has replaced the password of 'requirepass', and {} does not define the default user. Add a 'user default' \
+             line, or run CONFIG SET requirepass first. No user was changed.",
+            acl_file_location(path)
+        ));
+    }
     // If ACL SETUSER has replaced the password, the file need not have it any more. It still must not open the server.
     let opens = users.default_user().is_open() && !current.default_user().is_open();
     if users.contradict(password) && (opens || !current.contradict(password)) {
@@ -105,7 +118,7 @@ fn contradiction(users: &Users, password_location: &str, user_location: &str) ->
         false => "does not have that password",
     };
     format!(
-        "A password ('requirepass') is set by {password_location}, but 'user default' in {user_location} {fault}. Remove the \
-         'user default' line, give that user the same password, or stop setting 'requirepass'."
+        "A password ('requirepass') is set by {password_location}, but 'user default' in {user_location} {fault}. To use that password, \
+         remove the 'user default' line or add the password to it. To keep that user's own login, stop setting 'requirepass'."
     )
 }

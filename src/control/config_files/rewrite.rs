@@ -121,11 +121,12 @@ fn check_users(running: &Users, next: &Loaded) -> Result<(), String> {
     };
     // Saving these users is the job of ACL SAVE. Only the default user's password is shared between the two files.
     let next_users = configured_users(next).map_err(|reason| {
-        format!("run ACL SAVE first, or the next startup would fail: {reason}")
+        format!("the next startup would fail: {reason} To keep the running users instead, run ACL SAVE first")
     })?;
     if next_users.default_has_logins_beyond(&running) {
         return Err(format!(
-            "the next startup would undo a change of the default user's login, which the ACL file '{}' lacks. Run ACL SAVE first",
+            "the default user has other logins in the ACL file '{}' than it has now. To keep the running users, run ACL SAVE first. If \
+             the file is newer, run ACL LOAD instead",
             acl_file.display()
         ));
     }

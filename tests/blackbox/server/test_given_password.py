@@ -113,6 +113,15 @@ def test_config_rewrite_waits_for_acl_save_if_the_acl_file_has_the_old_password(
     assert accepted(start_as_admin(server), "old", "new") == expected
 
 
+def test_acl_load_does_not_bring_back_a_replaced_password(servers):
+    server = start_as_admin(with_users(servers, "users.acl", "", "requirepass old\n"))
+    assert run(server, "ACL SETUSER default >new <old") == b"OK"
+    assert_refused(server, "ACL LOAD", "does not define the default user")
+    assert accepted(server, "old", "new") == ["new"]
+    assert run(server, "CONFIG SET requirepass new", "ACL LOAD") == b"OK"
+    assert accepted(server, "old", "new") == ["new"]
+
+
 def test_config_rewrite_does_not_drop_the_only_saved_password(servers):
     server = start_as_admin(with_users(servers, "users.acl", "", "requirepass old\n"))
     assert run(server, "ACL SETUSER default resetpass >new") == b"OK"

@@ -73,6 +73,7 @@ def test_a_sentinel_serves_all_addresses_if_told_to_or_with_a_password(line):
     sentinel.login = ("secret",) if "secret" in line else ()
     with sentinel:
         assert served_addresses(sentinel.port) == PRIVATE + PUBLIC
+        assert ("has 'protected-mode no'" in log_of(sentinel)) == (line == "protected-mode no")
 
 
 @pytest.mark.parametrize("mode, source, lifted_by", [
