@@ -16,7 +16,7 @@ WAYS = {
     "transaction": lambda client, *request: client.transaction([request])[0],
     "script": lambda client, *request: client.must("EVAL", SCRIPT, 0, *request),
 }
-# More keys than RANDOMKEY examines in a transaction or script.
+# So many keys that RANDOMKEY needs several rounds of samples.
 MANY = 250_000
 
 
@@ -99,7 +99,7 @@ def test_randomkey_finds_the_only_permitted_key_among_many(servers):
     for key in (b"app", b"{one slot}app"):
         client.must("SET", key, 1)
         assert app.pipeline([("RANDOMKEY",)] * 3) == [key] * 3
-        assert app.transaction([("RANDOMKEY",)])[0] in (key, None)
+        assert [send(app, "RANDOMKEY") for send in WAYS.values()] == [key] * len(WAYS)
         assert app.must("KEYS", "*") == [key]
         client.must("DEL", key)
 

@@ -1,7 +1,7 @@
 //! RANDOMKEY for a client that may not see all keys.
 //!
 //! Drawing keys until one is permitted would not end if there is none, and could not tell that from a rare one. So the search has
-//! rounds. In each, every shard examines a sample of consecutive keys from a random place on. The samples grow from round to round,
+//! rounds. In each, every shard examines a sample of consecutive keys from a random position on. The samples grow from round to round,
 //! until one contains a permitted key or all of them cover their whole shards. The work is therefore proportional to the number of
 //! keys per permitted key, and it yields like any other query.
 
@@ -20,8 +20,6 @@ const FIRST_SAMPLE_KEYS: u64 = 64;
 const GROWTH: u64 = 8;
 /// The keys that a shard examines between two looks at the clock.
 const STEP_KEYS: u64 = 256;
-/// A transaction or script cannot yield. There the search gives up after a round in which all shards together examine this many keys.
-const ATOMIC_SAMPLE_KEYS_MAX: u64 = 100_000;
 
 /// One round of the search.
 #[derive(Clone)]
@@ -30,8 +28,6 @@ struct Round {
     reader: Reader,
     /// The number of keys that each shard examines.
     sample_keys: u64,
-    /// The value of `sample_keys` in the last round.
-    sample_keys_max: u64,
     /// A random number, which chooses among the shards that have found a key.
     choice: u64,
 }
@@ -54,21 +50,16 @@ struct Sampling {
     round: Round,
     /// The SCAN cursor at which it continues, once it has begun.
     cursor: Option<u64>,
-    /// It has begun at a random place, and has not yet continued at the shard's first key.
+    /// It has begun at a random position, and has not yet continued at the shard's first key.
     may_wrap: bool,
     sample: Sample,
 }
 
 pub(super) fn begin(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let sample_keys_max = match origin.clock.can_yield() {
-        true => u64::MAX,
-        false => ATOMIC_SAMPLE_KEYS_MAX / origin.shard.keyspace.shards() as u64,
-    };
     Ok(search(Round {
         db: args.db(),
         reader: origin.reader.clone(),
         sample_keys: FIRST_SAMPLE_KEYS,
-        sample_keys_max,
         choice: origin.shard.random.next_u64(),
     }))
 }
@@ -82,15 +73,13 @@ fn search(round: Round) -> Phase {
         sample: Sample::default(),
     };
     Phase::scatter_locally(make, move |samples, _, reply| {
-        let is_last = round.sample_keys >= round.sample_keys_max
-            || samples.iter().all(|sample| sample.is_complete);
+        let is_last = samples.iter().all(|sample| sample.is_complete);
         match choose(&samples, round.choice) {
             Some(key) => reply.bulk(key),
             None if is_last => reply.null(),
             None => {
-                let grown = round.sample_keys.saturating_mul(GROWTH);
                 return Ok(search(Round {
-                    sample_keys: grown.min(round.sample_keys_max),
+                    sample_keys: round.sample_keys.saturating_mul(GROWTH),
                     ..round
                 }));
             }
@@ -130,7 +119,8 @@ impl Sampling {
 
     /// Examines some keys from `cursor` on, and returns the next cursor, or `None` if the sample is finished.
     fn step(&mut self, shard: &Shard, cursor: u64, random: &mut Random) -> Option<u64> {
-        let (round, sample) = (&self.round, &mut self.sample);
+        let round = &self.round;
+        let sample = &mut self.sample;
         let count = round.sample_keys.min(STEP_KEYS);
         let (next, examined) = walk(shard, round.db, cursor, count, |entry| {
             if round.reader.may_see(entry.key()) && !shard.is_due(entry) {
