@@ -181,12 +181,13 @@ fn check_anonymous(cx: &Context, socket: &Socket) -> Result<(), String> {
     }
 }
 
-/// Checks the credentials of a cluster node, and returns the proof that this node knows the password too.
+/// Checks the credentials of a cluster node. Returns the link's stage, and the proof that this node knows the password too.
 fn check_credentials(
     cx: &Context,
+    socket: &Socket,
     credentials: &Credentials<'_>,
     challenge: &Nonce,
-) -> Result<Message, String> {
+) -> Result<(Stage, Option<Message>), String> {
     // A node that has `masterauth` can answer before it has a password of its own.
     let own_password = Some(cx.config.bus_password()).filter(|password| !password.is_empty());
     let own_hash = own_password.map(password::hash);
@@ -195,10 +196,13 @@ fn check_credentials(
     let opened = (hashes.chain(own_hash.as_ref().map(|hash| &hash[..])))
         .find_map(|hash| credentials.open(challenge, hash))
         .ok_or(WRONG_PASSWORD)?;
-    if demands_login(&cx.config, &cx.users) {
-        check_user(&cx.users, credentials.user, &opened.password)?;
-    }
-    Ok(opened.proof)
+    let stage = match check_user(&cx.users, credentials.user, &opened.password) {
+        Ok(()) => Stage::Trusted,
+        // A user that may not use the bus gets only what a link without a login would get.
+        Err(_) if check_anonymous(cx, socket).is_ok() => Stage::Anonymous,
+        Err(reason) => return Err(reason),
+    };
+    Ok((stage, Some(opened.proof)))
 }
 
 fn peer_address(socket: &Socket) -> Option<SocketAddr> {
@@ -284,8 +288,7 @@ impl Bus {
                 check_anonymous(cx, socket).map(|()| (Stage::Anonymous, None))
             }
             (Stage::Credentials(challenge), Some(Message::Fields(fields))) => {
-                check_credentials(cx, &Credentials::from_fields(&fields)?, &challenge)
-                    .map(|proof| (Stage::Trusted, Some(proof)))
+                check_credentials(cx, socket, &Credentials::from_fields(&fields)?, &challenge)
             }
             (Stage::FirstReply, None) => Ok((Stage::Anonymous, None)),
             (Stage::FirstReply, Some(Message::Refused(reason))) => {

@@ -159,6 +159,15 @@ def test_the_protection_is_turned_on_node_by_node_and_ends_the_links_of_a_strang
     assert all(map(is_ok, nodes))
 
 
+def test_turning_the_protection_on_ends_the_link_of_a_user_without_the_permission(servers):
+    member = node(servers, *PROTECTED, *OPEN_BUS, "--user", "app", "on", ">app", "~*", "+@all", "-@admin")
+    stranger = node(servers, "--requirepass", "app", "--masteruser", "app", login=("app",))
+    meet(stranger, member)
+    wait_until(lambda: any(line[0] == node_id(member) for line in lines(stranger)), 20, "the link")
+    configure([member], MODE, "yes")
+    wait_for_log(stranger, "'masteruser' lacks the permission +psync")
+
+
 @pytest.mark.parametrize("protected_count", [1, 2])
 def test_nodes_with_and_without_the_protection_work_together(servers, protected_count):
     nodes = formed([node(servers, *PROTECTED, *(() if number < protected_count else OPEN_BUS)) for number in range(3)])
