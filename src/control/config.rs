@@ -264,7 +264,9 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
 pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: bool) {
     let sources = admin.sources();
     let saved_role = admin.saved_role();
-    let (server, config, users) = (cx.server.clone(), cx.config.clone(), cx.users.clone());
+    let server = cx.server.clone();
+    let config = cx.config.clone();
+    let users = cx.users.clone();
     admin.save(cx, asker, move || {
         let file = sources.file.as_ref();
         let file = file.ok_or("ERR The server is running without a config file")?;

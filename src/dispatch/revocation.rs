@@ -1,7 +1,7 @@
 //! Decides whether a change of the users has revoked a client's subscriptions or its MONITOR.
 //!
 //! Those commands are checked once, and then deliver data for as long as the connection lasts. The connection may log in as another
-//! user meanwhile, so it remembers which user has sent each of them. Whoever serves the client closes it if they are revoked.
+//! user meanwhile, so it remembers which user has sent each of them. The caller closes the connection if they are revoked.
 
 use std::sync::Arc;
 

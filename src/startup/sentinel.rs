@@ -112,7 +112,8 @@ fn read(line: &CommandLine) -> Result<Read, String> {
         return Err("Sentinel needs config file on disk to save state. Exiting...".to_owned());
     };
     let (file, text) = read_file(name)?;
-    let (shown, path) = (file.name.clone(), file.path.clone());
+    let shown = file.name.clone();
+    let path = file.path.clone();
     std::fs::OpenOptions::new()
         .append(true)
         .open(&path)

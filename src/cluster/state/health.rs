@@ -91,7 +91,9 @@ impl Cluster {
             .nodes
             .iter()
             .filter(|(_, node)| node.is_voter());
-        let (mut size, mut reachable, mut refusing) = (0, 0, 0);
+        let mut size = 0;
+        let mut reachable = 0;
+        let mut refusing = 0;
         for (_, node) in voters {
             size += 1;
             if !(self.health).is_missing(node, NodeFlags::PFAIL | NodeFlags::FAIL) {

@@ -299,7 +299,8 @@ impl Bus {
                 return None;
             }
             (Stage::Challenge, Some(Message::Fields(fields))) => {
-                let (user, password) = (cx.config.bus_user(), cx.config.bus_password());
+                let user = cx.config.bus_user();
+                let password = cx.config.bus_password();
                 if password.is_empty() {
                     self.login_failed(link, &LOGIN_FAILED, NO_PASSWORD);
                     return None;
@@ -344,12 +345,15 @@ impl Bus {
         }
     }
 
-    fn login_failed(&mut self, link: LinkId, limit: &Seldom, reason: &str) {
+    fn login_failed(&mut self, link: LinkId, log_limit: &Seldom, reason: &str) {
         if let Some(address) = self.cluster.link_refused(link)
-            && let Some(more) = limit.due()
+            && let Some(more) = log_limit.due()
         {
-            let (ip, port) = (address.ip, address.bus_port);
-            log::warn!("Can't log in to the cluster node at {ip}:{port}: {reason}{more}");
+            log::warn!(
+                "Can't log in to the cluster node at {}:{}: {reason}{more}",
+                address.ip,
+                address.bus_port
+            );
         }
     }
 

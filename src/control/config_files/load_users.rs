@@ -16,7 +16,8 @@ use crate::users::all_channels;
 /// # Errors
 /// A definition is invalid, or contradicts `requirepass`.
 pub fn configured_users(loaded: &Loaded) -> Result<Users, String> {
-    let (config, lines) = (&loaded.config, &loaded.acl);
+    let config = &loaded.config;
+    let lines = &loaded.acl;
     if config.aclfile.is_some() && !lines.roles.is_empty() {
         return Err(
             "Roles are defined in the configuration, but users come from an ACL file ('aclfile'). Move the 'role' lines to the ACL file."

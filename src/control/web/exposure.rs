@@ -15,7 +15,7 @@ const OTHERS_WRITE: u32 = 0o002;
 const OTHERS_SEARCH: u32 = 0o001;
 
 /// Whether a request may see keys, arguments and clients, as far as its user's permissions allow. It must either have given a
-/// password, or come from somebody who could also connect as a client.
+/// password, or come from a peer that could also connect as a client.
 pub(super) fn may_see_data(
     shown: &Shown,
     who: &Credentials,

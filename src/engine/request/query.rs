@@ -80,7 +80,7 @@ impl Core {
         out: &mut Vec<u8>,
     ) {
         if let Some(filtered) = command.filtered_for(client) {
-            return self.run_filtered(client, held, (command, filtered), args, out);
+            return self.run_filtered(client, held, command, filtered, args, out);
         }
         match command.spec.run {
             Run::Query(begin) => self.run_query_held(client, held, (command, begin), args, out),
@@ -98,7 +98,8 @@ impl Core {
         &mut self,
         client: &Client,
         held: &mut Held,
-        (command, filtered): (&'static Registered, Filtered),
+        command: &'static Registered,
+        filtered: Filtered,
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) {

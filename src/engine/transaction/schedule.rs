@@ -356,7 +356,8 @@ impl Core {
                 if self.cx.restrictions.notes_reads {
                     note_read_of(&self.cx, connection, command, &args, &held);
                 }
-                let (client, out) = (&connection.client, connection.output.buffer());
+                let client = &connection.client;
+                let out = connection.output.buffer();
                 match step {
                     // The client's permissions may have changed while it waited for the shards.
                     Plan(_, plan, _) if command.filtered_for(client).is_none() => {

@@ -109,7 +109,8 @@ pub fn create_directories(path: &Path) -> io::Result<()> {
 /// Gives `file` the owner, group, mode and ACL of `model`. Returns false if this process may not set that owner or group; a
 /// different group then gets no access.
 pub fn copy_access(model: &Path, file: &File) -> io::Result<bool> {
-    let (wanted, present) = (fs::metadata(model)?, file.metadata()?);
+    let wanted = fs::metadata(model)?;
+    let present = file.metadata()?;
     // Only what differs is set: some file systems support neither owners nor modes.
     let has_group = wanted.gid() == present.gid() || fchown(file, None, Some(wanted.gid())).is_ok();
     if has_group {

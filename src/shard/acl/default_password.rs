@@ -25,7 +25,8 @@ impl Users {
 
     /// Whether the default user is enabled here, and is disabled in `other` or lacks one of its passwords or its `nopass` flag there.
     pub fn default_has_logins_beyond(&self, other: &Users) -> bool {
-        let (user, other) = (self.default_user(), other.default_user());
+        let user = self.default_user();
+        let other = other.default_user();
         let is_shared = |hash: &[u8]| other.passwords().any(|known| known == hash);
         let gains_nopass = user.needs_no_password() && !other.needs_no_password();
         user.is_enabled()
