@@ -7,6 +7,7 @@
 //!
 //! Backpressure bounds the excess: beyond a tolerance, commands wait. They are refused only when no key is left to evict.
 //! An excess that removed values may account for evicts nothing and refuses nothing, whichever thread frees them.
+//! A running snapshot keeps the evicted keys that it has not written yet. So eviction pauses while the snapshot's memory is full.
 
 use std::ops::DerefMut;
 use std::sync::atomic::Ordering::SeqCst;
@@ -19,11 +20,11 @@ use slotwise_foundation::config::MaxmemoryPolicy;
 use slotwise_foundation::resp::request::Caller;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::observe::CoreCounters;
-use slotwise_shard::{Eviction, QUANTILES, Shard, threshold};
+use slotwise_shard::{Eviction, QUANTILES, Shard, ShardGuard, threshold};
 
 use crate::clients::Clients;
 use crate::clients::memory::ClientMemory;
-use crate::context::{Context, Held};
+use crate::context::Context;
 use crate::core::Core;
 use crate::tiering::{can_demote, data_memory, shard_with_coldest_resident};
 
@@ -374,8 +375,8 @@ impl Memory {
         }
         let excess = self.enforce(cx, clients, shard.as_deref_mut(), u64::MAX);
         let can_free = |shard: &Shard| {
-            !shard.expiry_paused
-                && (shard.has_garbage() || shard.evictable() > 0 && !self.awaits_freeing)
+            let may_evict = !(self.awaits_freeing || cx.restrictions.snapshot_memory_full);
+            !shard.expiry_paused && (shard.has_garbage() || shard.evictable() > 0 && may_evict)
         };
         self.is_pressing =
             excess > 0 && !self.has_delegated && shard.as_deref().is_some_and(can_free);
@@ -413,6 +414,7 @@ impl Memory {
         match shard.as_deref_mut() {
             _ if used <= limit => {}
             None if used <= limit.saturating_add(freeing) => {}
+            None if cx.restrictions.snapshot_memory_full => {}
             Some(shard) if !has_same_settings(cx, shard) => {}
             Some(shard) => {
                 clients.connections.spare_buffers().free_if_few();
@@ -454,7 +456,8 @@ impl Memory {
         let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
         let (start, evicted_before) = (ticks(), shard.stats.evicted);
         'cycle: loop {
-            if used <= goal.saturating_add(freeing) && !shard.has_garbage() {
+            let is_done = used <= goal.saturating_add(freeing) || awaits_snapshot(cx, shard);
+            if is_done && !shard.has_garbage() {
                 break;
             }
             let (excess, mut threshold, mut spared) =
@@ -482,7 +485,7 @@ impl Memory {
             for attempt in 1..=BATCH {
                 if shard.has_garbage() {
                     shard.free_some(FREE_ELEMENTS);
-                } else if used <= goal.saturating_add(freeing) {
+                } else if used <= goal.saturating_add(freeing) || awaits_snapshot(cx, shard) {
                     break 'cycle;
                 } else if let Some(core) = shard_with_coldest_resident(cx, shard.index) {
                     if core != shard.index || shard.expiry_paused {
@@ -530,6 +533,7 @@ impl Memory {
         }
         publish_scores(cx, shard);
         if shard.stats.evicted > evicted_before {
+            awaits_snapshot(cx, shard); // counts the last key
             let ms = scale.ns(ticks().wrapping_sub(start)) / 1_000_000;
             let (now, from_ms) = (cx.clock.unix_ms(), cx.config.latency_monitor_threshold_ms);
             cx.server
@@ -586,7 +590,7 @@ impl Core {
     /// therefore fail before an earlier deletion has run, or after a later write has succeeded. So a batch that was admitted below
     /// the limit may exceed it by a bounded amount.
     #[cold]
-    pub(super) fn is_out_of_memory(&mut self, held: &mut Held, caller: &Caller) -> bool {
+    pub(super) fn is_out_of_memory(&mut self, held: &mut [ShardGuard], caller: &Caller) -> bool {
         let memory = &mut self.memory;
         if memory.make_room_on(&mut self.cx, &mut self.clients, held) {
             return false;
@@ -620,6 +624,14 @@ impl Core {
 /// How far below the limit eviction ends.
 fn headroom(limit: u64) -> u64 {
     (limit / HEADROOM_DIVISOR).min(HEADROOM_MAX)
+}
+
+/// Counts the keys that a running snapshot has kept of `shard`, and returns whether its memory is full.
+fn awaits_snapshot(cx: &mut Context, shard: &mut Shard) -> bool {
+    if shard.count_retained() {
+        cx.set_snapshot_memory_full(true);
+    }
+    cx.restrictions.snapshot_memory_full
 }
 
 /// Whether a pause or a load keeps the server from evicting.
