@@ -262,6 +262,15 @@ impl Batch {
         }
     }
 
+    /// Notes that the next requests were not parsed together with the earlier ones. Only a batch with one section can stop there.
+    #[inline]
+    pub fn begin_window(&mut self) {
+        if self.parts.len() == 1 {
+            let fragment = self.fragment(0);
+            fragment.window_starts.push(fragment.requests.len());
+        }
+    }
+
     /// Adds a reply that the home core writes at once.
     #[inline]
     pub fn reply_inline(&mut self, write: impl FnOnce(&mut Vec<u8>)) {

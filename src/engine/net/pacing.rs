@@ -39,6 +39,8 @@ pub struct Pacing {
     pub is_exempt: bool,
     /// Memory was below `maxmemory` when its current batch was planned.
     pub had_room: bool,
+    /// How often its next range of requests has waited for a locked key.
+    pub lock_waits: u8,
 }
 
 impl Pacing {

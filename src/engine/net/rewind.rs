@@ -1,8 +1,8 @@
-//! Takes back the requests of a batch that follow one that has blocked. They return to the connection's input.
+//! Takes back the requests of a batch that follow one that has blocked, or whose reply was too large. They return to the connection's input.
 
 use super::Connection;
 
-/// The requests of a batch after its first one that may block.
+/// The requests of a batch after the first one with which it may end.
 #[derive(Default)]
 pub struct Rewind {
     marks: Vec<Mark>,
@@ -10,7 +10,7 @@ pub struct Rewind {
     bytes: Vec<u8>,
 }
 
-/// The position after a request that may block.
+/// The position after a request with which the batch may end.
 struct Mark {
     /// The number of requests in the fragment, and of all commands of the connection.
     requests: usize,
@@ -20,7 +20,7 @@ struct Mark {
 }
 
 impl Rewind {
-    /// Notes a request that may block and ends at offset `end`, with the number of requests and commands so far.
+    /// Notes such a request, which ends at offset `end`, with the number of requests and commands so far.
     pub fn mark(&mut self, requests: usize, commands: u64, end: usize) {
         self.marks.push(Mark {
             requests,
@@ -45,7 +45,7 @@ impl Rewind {
     /// Returns all but the first `requests` of the fragment to the input.
     pub fn restore(&self, connection: &mut Connection, requests: usize) {
         let mark = self.marks.iter().find(|it| it.requests == requests);
-        let mark = mark.expect("only a marked request blocks");
+        let mark = mark.expect("a batch ends only with a marked request");
         let later = &self.bytes[mark.end - self.marks[0].end..];
         match connection.input_at.checked_sub(later.len()) {
             Some(at) => {

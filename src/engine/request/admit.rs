@@ -17,14 +17,15 @@ use slotwise_store::persistence::Trouble;
 use crate::clients::Clients;
 use crate::clients::in_flight::measure_results;
 use crate::clients::monitor::show_on_arrival;
-use crate::cluster::transfer::holds_back;
 use crate::context::Context;
 use crate::core::Core;
 use crate::eviction::{Memory, Room};
 use crate::output::unaffected::{note_read, note_refusal};
 use crate::persistence::load::check_loading;
 use crate::replication::member::dismiss_misdirected_publisher;
+use crate::replication::role::is_being_promoted;
 use crate::request::checks::{self, Obstacle};
+use crate::request::dispatch::RequestPlan;
 use crate::request::parse::{Found, Item, resolve_command};
 use crate::request::pipeline::Disposition;
 use crate::request::reply_limit::Verdict;
@@ -107,6 +108,12 @@ impl Clients {
 }
 
 impl Context {
+    /// Whether writes may have to wait for replication, a pause, a slot migration or a promotion, while reads continue.
+    #[inline]
+    pub(super) fn may_hold_writes(&self) -> bool {
+        self.restrictions.stream_backpressure || self.holds_writes() || is_being_promoted(self)
+    }
+
     /// Updates the disk error for which writes are refused.
     #[inline]
     pub(crate) fn update_disk_trouble(&mut self) {
@@ -120,17 +127,13 @@ impl Context {
 }
 
 impl Core {
-    /// Whether writes may have to wait for replication, a snapshot, a slot migration or eviction, while reads continue.
+    /// Whether writes may have to wait for a snapshot or for eviction, while reads continue. Any write can cause that.
     #[inline]
-    pub(super) fn throttles_writes(&self) -> bool {
-        let restrictions = &self.cx.restrictions;
-        restrictions.stream_backpressure
-            | restrictions.snapshot_memory_full
-            | self.memory.delays_writes()
-            || self.cx.slots.map().is_some_and(|map| map.holds_writes())
+    pub(super) fn lacks_memory_for_writes(&self) -> bool {
+        self.cx.restrictions.snapshot_memory_full | self.memory.delays_writes()
     }
 
-    /// Suspends a request if one of the `later` ones that depend on it (`dependent.rs`) is such a write.
+    /// Suspends a request if one of the `later` ones in its range (`dependent.rs`) is a write that would have to wait.
     #[cold]
     pub(super) fn await_throttles(
         &mut self,
@@ -138,51 +141,80 @@ impl Core {
         all: &Args<'_>,
         later: &[Item],
     ) -> Option<Disposition> {
-        let client = &connection.client;
-        if client.primary
-            || !client.authenticated
+        if connection.client.primary
             || self.cx.refuses_most()
-            || !self.throttles_writes()
+            || !(self.cx.may_hold_writes() || self.lacks_memory_for_writes())
         {
             return None;
         }
-        let (cx, memory) = (&self.cx, &self.memory);
-        let reason = later.iter().find_map(|item| {
+        self.cx.restrictions.out_of_memory = false; // each request is checked for that in its turn
+        for item in later {
             let args = &mut item.hashed_args(all);
-            let command = resolve_command(cx, args, item).ok()?.command;
-            if checks::is_throttled(cx, client, command, args)
-                || holds_back(cx, command, args, client)
-            {
-                return Some(Awaited::Pause);
+            let Ok(Found { command, .. }) = resolve_command(&self.cx, args, item) else {
+                continue;
+            };
+            let (cx, clients) = (&mut self.cx, &mut self.clients);
+            match checks::check(cx, &connection.client, command, args) {
+                Err(obstacle @ (Obstacle::Paused | Obstacle::Throttled)) => {
+                    return Some(clients.stop_at(cx, connection, (command, args), obstacle));
+                }
+                Err(Obstacle::Refused(_) | Obstacle::Redirected(_)) => continue,
+                Ok(()) | Err(Obstacle::NeedsShard) => {}
             }
-            let needs_room = admit::needs_memory(command, client)
+            let needs_room = admit::needs_memory(command, &connection.client)
                 || matches!(command.spec.run, Run::Script { .. });
             // A paused server evicts nothing.
-            (needs_room && memory.delays_writes() && !cx.pause.is_on()).then_some(Awaited::Memory)
-        })?;
-        Some(self.clients.suspended.defer(cx, connection, reason))
+            if needs_room && self.memory.delays_writes() && !cx.pause.is_on() {
+                return Some(clients.suspended.defer(cx, connection, Awaited::Memory));
+            }
+        }
+        None
+    }
+
+    /// Makes room for a request that must not wait for eviction or for the open batch, because it is within a range (`dependent.rs`).
+    /// The result is never [`Room::Later`].
+    #[cold]
+    fn make_room_at_once(
+        &mut self,
+        connection: &Connection,
+        command: &Registered,
+        room: Room,
+        runs_inline: bool,
+    ) -> Room {
+        let client = &connection.client;
+        let writes_now =
+            runs_inline && client.multi.is_none() && admit::needs_memory(command, client);
+        match (room, &connection.batch) {
+            // The batch may free memory, so the holder of the shard decides.
+            (Room::Nothing, Some(batch)) if batch.writes() => Room::Enough,
+            // A paused write waits anyway, and must evict nothing.
+            (Room::Later, _)
+                if writes_now
+                    && !self.cx.holds_writes()
+                    && let Some(mut shard) = self.cx.shard.take() =>
+            {
+                let is_full =
+                    self.is_out_of_memory(std::slice::from_mut(&mut shard), &client.caller());
+                self.cx.shard = Some(shard);
+                if is_full { Room::Nothing } else { Room::Enough }
+            }
+            (Room::Later, _) => Room::Enough,
+            _ => room,
+        }
     }
 
     /// Admits a request. A plain client of a server without restrictions passes after one check. Returns whether the reply is
-    /// suppressed (CLIENT REPLY), or what follows if the command does not run now. It `is_alone` if it joins no batch.
+    /// suppressed (CLIENT REPLY), or what follows if the command does not run now.
     #[inline]
-    pub(crate) fn admit(
+    pub(super) fn admit(
         &mut self,
         connection: &mut Connection,
         found: Found,
         args: &mut Args<'_>,
         previous: Option<&'static Registered>,
-        is_alone: bool,
+        planned: RequestPlan<'_>,
     ) -> Result<bool, Disposition> {
         let command = found.command;
-        if self.cx.links.locks.has_any()
-            && connection.client.authenticated
-            && let Some(disposition) =
-                self.long
-                    .await_keys(&self.cx, &mut self.clients, connection, command, args)
-        {
-            return Err(disposition);
-        }
         if connection.output.blocks() > 0
             && let Some(disposition) =
                 self.clients
@@ -226,7 +258,7 @@ impl Core {
                 }
             } else {
                 if connection.client.tracking.is_some() {
-                    if self.cx.shard.is_none() && is_alone {
+                    if self.cx.shard.is_none() && planned.runs_inline() {
                         return Err(Disposition::Wait);
                     }
                     end_caching(&mut connection.client, previous);
@@ -238,7 +270,7 @@ impl Core {
                     end_asking(&mut connection.client, previous);
                 }
                 if let Some(disposition) =
-                    self.admit_in_full(connection, command, args, room, is_alone)
+                    self.admit_in_full(connection, command, args, room, planned)
                 {
                     return Err(disposition);
                 }
@@ -269,9 +301,14 @@ impl Core {
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
-        room: Room,
-        is_alone: bool,
+        mut room: Room,
+        planned: RequestPlan<'_>,
     ) -> Option<Disposition> {
+        if room != Room::Enough && planned.neighbors.is_within_range() {
+            room = self.make_room_at_once(connection, command, room, planned.runs_inline());
+        } else if room != Room::Enough && connection.batch.is_some() {
+            return Some(Disposition::Wait); // requests in the open batch may free memory
+        }
         self.cx.restrictions.out_of_memory = room == Room::Nothing;
         // A replica refuses a request only after it is known that the request is for this node.
         if connection.client.is_plain_but_restricted()
@@ -294,10 +331,6 @@ impl Core {
                     .reject(&mut self.cx, connection, command, args, refusal)
             });
         }
-        // Requests in the open batch may free memory.
-        if connection.batch.is_some() && room != Room::Enough {
-            return Some(Disposition::Wait);
-        }
         if connection.client.announcing && !command.changes_subscriptions() {
             connection.state.wait_for(Awaited::Confirmation);
             return Some(Disposition::Wait);
@@ -306,7 +339,9 @@ impl Core {
         if self.cx.restrictions.loading {
             check_loading(&mut self.cx);
         }
-        if let Err(obstacle) = checks::check(&self.cx, &connection.client, command, args) {
+        if let Err(obstacle) = checks::check(&self.cx, &connection.client, command, args)
+            && !(matches!(obstacle, Obstacle::Throttled) && planned.neighbors.is_within_range())
+        {
             return Some(
                 self.clients
                     .stop_at(&mut self.cx, connection, (command, args), obstacle),
@@ -337,7 +372,7 @@ impl Core {
         {
             return Some(disposition);
         }
-        if is_alone {
+        if planned.runs_inline() {
             show_on_arrival(&mut self.cx, &connection.client, command, args);
         }
         None

@@ -7,25 +7,29 @@
 //! | has an unknown size | earlier such requests of its core to run, but not for their memory |
 //!
 //! A batch that spans shards cannot stop, so it always reserves its expected replies, and takes only a part of the free allowance.
-//! Dependent requests (`dependent.rs`) count as one: only the first of them waits.
+//! Dependent requests (`dependent.rs`) count as one: only the first of them waits. Reads of one hash slot are divided only by the
+//! real size of their replies.
 
 use std::ops::Range;
 
 use crate::net::{Awaited, Connection, ExpectedReplies};
-use slotwise_dispatch::spec::{Behavior, Flags, Merge, ReplySize, Run};
+use slotwise_dispatch::spec::{Behavior, Flags, Merge, ReplySize, Run, Scope};
 use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::base::in_flight::Reserved;
-use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::base::slot::{Slot, shard_of};
 use slotwise_foundation::resp::request::Args;
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::transaction::plan::Need;
 
 use crate::clients::in_flight::awaits_output;
 use crate::context::Context;
 use crate::core::Core;
-use crate::request::dependent::dependent_ranges;
+use crate::request::cursor::Requests;
+use crate::request::dependent::{are_dependent, ranges};
 use crate::request::parse::{Item, Shape, resolve_command};
 use crate::request::pipeline::Disposition;
+use crate::request::window::declared_need;
 
 /// A batch may reserve this fraction of the free allowance.
 const BATCH_DIVISOR: usize = 4;
@@ -188,14 +192,30 @@ pub(super) fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
     }
 }
 
-/// Reserves memory for the replies of the `planned` requests, which are about to join the connection's batch. Returns how many may.
+/// Which of the planned requests may join the connection's batch.
+pub(super) enum Fit {
+    All,
+    /// The replies of this many fit.
+    First(usize),
+    /// This many join without a reservation (`Plan::Unreserved`).
+    Unreserved(usize),
+}
+
+/// The bytes that the replies of one batch may take, if this much of the allowance is free.
+#[inline]
+pub(super) fn batch_bytes_max(cx: &Context, free: usize) -> usize {
+    (free / BATCH_DIVISOR).max(cx.allowance.step)
+}
+
+/// Reserves memory for the replies of the `planned` requests, which are about to join the connection's batch.
 #[inline]
 pub(super) fn reserve_replies(
     cx: &mut Context,
     connection: &mut Connection,
-    items: &[Item],
+    all: &Args<'_>,
+    requests: &Requests,
     planned: Range<usize>,
-) -> Result<usize, Disposition> {
+) -> Result<Fit, Disposition> {
     let free = match connection.pacing.is_exempt {
         true => cx.allowance.limit,
         false => cx.free_allowance(),
@@ -203,27 +223,40 @@ pub(super) fn reserve_replies(
     if connection.batch.is_none() {
         connection.pacing.estimate.begin();
     }
-    let most = (free / BATCH_DIVISOR).max(cx.allowance.step);
-    let expected = expected_replies(cx, connection, &items[planned.clone()]);
+    let most = batch_bytes_max(cx, free);
+    let expected = expected_replies(cx, connection, &requests.items[planned.clone()]);
     if connection.pacing.reserved.get() + expected.bytes > most {
-        return reserve_first_replies(cx, connection, items, planned, most);
+        return reserve_first_replies(cx, connection, all, requests, planned, most);
     }
     connection.pacing.reserve(expected);
-    Ok(planned.len())
+    Ok(Fit::All)
 }
 
-/// Reserves replies until the batch has `most` bytes, and returns the number of their requests.
+/// Reserves replies until the batch has `most` bytes. The estimate divides neither dependent requests nor adjacent reads of one slot.
 #[cold]
 fn reserve_first_replies(
     cx: &mut Context,
     connection: &mut Connection,
-    items: &[Item],
+    all: &Args<'_>,
+    requests: &Requests,
     planned: Range<usize>,
     most: usize,
-) -> Result<usize, Disposition> {
+) -> Result<Fit, Disposition> {
+    let items = &requests.items;
     let mut next = planned.start;
-    let ranges = dependent_ranges(items).skip_while(|it| it.end <= planned.start);
-    for range in ranges.take_while(|it| it.start < planned.end) {
+    let ranges = ranges(items, are_dependent).skip_while(|range| range.end <= planned.start);
+    let mut ranges = ranges
+        .take_while(|range| range.start < planned.end)
+        .peekable();
+    while let Some(mut range) = ranges.next() {
+        let slot_of = |range: &Range<usize>| match &items[range.clone()] {
+            [single] => slot_of_read(cx, connection, all, single),
+            _ => None,
+        };
+        let slot = slot_of(&range);
+        while let Some(later) = ranges.next_if(|later| slot.is_some() && slot_of(later) == slot) {
+            range.end = later.end;
+        }
         let joining = &items[next..range.end.min(planned.end)];
         let mut expected = expected_replies(cx, connection, joining);
         let fits = expected.bytes <= most.saturating_sub(connection.pacing.reserved.get());
@@ -232,9 +265,18 @@ fn reserve_first_replies(
             if connection.batch.is_some() || next > planned.start {
                 break;
             }
-            // The first range of a batch joins at any size. A single request for one key can still wait at its shard.
+            // The first range of a batch joins at any size. Reads of one slot can still wait at their shard, or end early there.
             match joining {
                 [single] if single.is_simple() => expected.bytes = 0,
+                [_, _, ..] if let Some(slot) = slot => {
+                    // The planner has left the needs of a parallel batch open.
+                    for need in requests.needs.iter().take(joining.len()) {
+                        need.get_or_init(|| Need::of_slot(slot, cx.shards));
+                    }
+                    expected.bytes = 0;
+                    connection.pacing.reserve(expected);
+                    return Ok(Fit::Unreserved(joining.len()));
+                }
                 _ => hold_unsized(cx, connection, expected.bytes).map_or(Ok(()), Err)?,
             }
         }
@@ -245,9 +287,36 @@ fn reserve_first_replies(
             break;
         }
     }
-    (next > planned.start)
-        .then_some(next - planned.start)
-        .ok_or(Disposition::Wait)
+    match next - planned.start {
+        0 => Err(Disposition::Wait),
+        count if count == planned.len() => Ok(Fit::All),
+        count => Ok(Fit::First(count)),
+    }
+}
+
+/// The hash slot of a request that only reads keys of that slot, and that can be taken back from a batch.
+fn slot_of_read(
+    cx: &Context,
+    connection: &Connection,
+    all: &Args<'_>,
+    item: &Item,
+) -> Option<Slot> {
+    let args = &mut item.hashed_args(all);
+    let command = resolve_command(cx, args, item).ok()?.command;
+    let flags = command.spec.flags;
+    let is_plain_read = flags.has(Flags::READONLY)
+        && !(flags.has(Flags::BLOCKING) || command.follows_links)
+        && matches!(
+            command.spec.run,
+            Run::Shard(_) | Run::Keys { .. } | Run::Plan(..)
+        )
+        && command.scope(args) == Scope::Keys;
+    if !is_plain_read || connection.client.multi.is_some() {
+        return None;
+    }
+    let slots = declared_need(cx, command, args, false).slots;
+    let first = *slots.first()?;
+    slots.iter().all(|slot| *slot == first).then_some(first)
 }
 
 #[inline]

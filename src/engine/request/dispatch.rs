@@ -14,6 +14,7 @@ use slotwise_foundation::structures::table::prefetch_spare;
 use slotwise_shard::transaction::plan::{Need, Order};
 
 use crate::core::Core;
+use crate::request::neighbors::Neighbors;
 use crate::request::parse::{Found, Item, resolve_command};
 use crate::request::pipeline::Disposition;
 use crate::request::plan::{Plan, needs_home_shard};
@@ -25,6 +26,16 @@ pub(super) struct RequestPlan<'a> {
     pub plan: &'a Plan,
     /// The slots and shards that the request uses. This is only meaningful if the plan is sequential.
     pub need: Option<&'a OnceCell<Need>>,
+    /// The requests that were parsed with it.
+    pub neighbors: &'a Neighbors<'a>,
+}
+
+impl RequestPlan<'_> {
+    /// Whether the request joins no batch.
+    #[inline(always)]
+    pub fn runs_inline(&self) -> bool {
+        self.plan.order() == Order::Alone
+    }
 }
 
 impl Core {
@@ -52,8 +63,7 @@ impl Core {
         };
         let command = found.command;
         let previous = connection.client.last_command.replace(command);
-        let runs_inline = planned.plan.order() == Order::Alone;
-        let disposition = match self.admit(connection, found, args, previous, runs_inline) {
+        let disposition = match self.admit(connection, found, args, previous, planned) {
             Ok(is_muted) => {
                 self.cx.count_requests(connection, 1);
                 if self.cx.journal_gates.is_on {
@@ -65,7 +75,7 @@ impl Core {
                 if let Run::Shard(handler) = command.spec.run {
                     args.caller.borrows = !is_muted;
                     args.caller.waits = !is_muted;
-                    self.route(connection, planned.plan, found, handler, args, is_muted)
+                    self.route(connection, planned, found, handler, args, is_muted)
                 } else {
                     self.dispatch_wide(connection, planned, command, args, item.end)
                 }
@@ -85,14 +95,17 @@ impl Core {
     fn route(
         &mut self,
         connection: &mut Connection,
-        plan: &Plan,
+        planned: RequestPlan<'_>,
         found: Found,
         handler: ShardFn,
         args: &Args<'_>,
         is_muted: bool,
     ) -> Disposition {
         let command = found.command;
-        let runs_inline = plan.order() == Order::Alone;
+        let RequestPlan {
+            plan, neighbors, ..
+        } = planned;
+        let runs_inline = planned.runs_inline();
         let owner = shard_of(found.slot, self.cx.shards);
 
         // An inline request for this core's own shard runs now, or waits if that shard is lent. With `Plan::Borrowing`, the core tries to
@@ -126,23 +139,21 @@ impl Core {
             connection.unlogged.note(round, shard.uncommitted);
         }
 
+        if neighbors.follows_long_read(neighbors.index) {
+            self.run_behind_long_read(connection, &mut shard, command, handler, args);
+            self.restore_home(shard);
+            return Disposition::Stop;
+        }
+
         // Run the handler, which writes its reply directly into the connection's output buffer.
         let out = connection.output.buffer();
         let start = out.len();
         prefetch_spare(out, 192);
         self.execute(&mut shard, command, handler, args, out);
-        let is_long = self.long.started.is_some();
-        if is_long {
-            // The handler has passed its work to a worker thread. The connection waits for the result in a batch.
-            self.long.batch_long_command(
-                &self.cx,
-                &mut self.exchange,
-                connection,
-                owner,
-                command,
-                args,
-            );
-        } else {
+        // If the handler has returned a job that goes to a worker thread, the connection waits for the result in a batch.
+        let is_long = self.long.started.is_some()
+            && self.place_inline_job(connection, &mut shard, neighbors, command, args);
+        if !is_long {
             if !shard.shared_strings.is_empty() {
                 // Long strings are sent from the memory of their keys instead of being copied into the buffer.
                 connection.output.insert(&mut shard.shared_strings);
@@ -183,7 +194,11 @@ impl Core {
         args: &Args<'_>,
         end: u32,
     ) -> Disposition {
-        let RequestPlan { plan, need } = planned;
+        let RequestPlan {
+            plan,
+            need,
+            neighbors,
+        } = planned;
         let is_batched = plan.order() != Order::Alone;
         if !is_batched && self.cx.shard.is_none() {
             // This core does not hold its shard. A busy or loading server still runs the commands that concern only clients.
@@ -224,7 +239,7 @@ impl Core {
         {
             return disposition;
         }
-        self.run_wide(connection, plan, command, args);
+        self.run_wide(connection, plan, neighbors, command, args);
         if command.spec.flags.any(Flags::CHANGES) || is_exec(command) {
             self.cx.round.note_writes(connection);
         }

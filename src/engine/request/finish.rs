@@ -228,6 +228,7 @@ impl Core {
         }
         let (mut strings, mut blocked, mut is_over_budget) = (Vec::new(), None, false);
         let (mut other_bytes, written) = (0, connection.output.written());
+        let mut has_ended_early = false;
         if summary.has_extras {
             batch.for_each_section(|section| {
                 let extras = section.extras.take().map(|it| *it).unwrap_or_default();
@@ -237,6 +238,7 @@ impl Core {
                 strings.push(extras.inserted.into());
                 blocked = blocked.take().or(extras.blocked);
                 is_over_budget |= extras.is_over_budget;
+                has_ended_early |= extras.has_ended_early;
             });
         }
         connection.timing.execution += summary.spent;
@@ -249,13 +251,19 @@ impl Core {
         if is_over_budget {
             self.clients.close_over_budget(&mut self.cx, connection);
         }
-        if let Some(waiter) = blocked
-            .as_ref()
-            .filter(|_| batch.rewind.is_possible() && !connection.state.is_closed())
+        if (blocked.is_some() || has_ended_early)
+            && batch.rewind.is_possible()
+            && !connection.state.is_closed()
         {
             let ran = batch.truncate();
             batch.rewind.restore(connection, ran);
-            connection.client.last_command = Some(self.cx.table.by_id(waiter.command));
+            match &blocked {
+                Some(waiter) => {
+                    connection.client.last_command = Some(self.cx.table.by_id(waiter.command))
+                }
+                // The replies are those of fewer requests than the estimate has counted.
+                None => connection.pacing.estimate.begin(),
+            }
         }
         let has_replies = match connection.client.primary {
             // Its replies are dropped, but assembling them also counts the requests that were divided.

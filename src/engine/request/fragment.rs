@@ -1,6 +1,7 @@
 //! Executes a fragment with the shards that this core holds. All paths but the local one end here.
 
 mod replies;
+mod waits;
 
 use slotwise_dispatch::client::{Client, Context as Invocation};
 use slotwise_dispatch::prefetch::{Reads, prefetch_elements};
@@ -26,8 +27,7 @@ use crate::cluster::slots::redirection_on_held;
 use crate::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::core::Core;
 use crate::persistence::log::{end_unit_on, replicate};
-use crate::request::backpressure::may_be_large;
-use crate::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
+use crate::request::long_command::{READS_MAX, take_store};
 use crate::request::parse::LOOKAHEAD;
 use crate::request::query::run_job;
 use crate::transaction::multi::end_watch_on;
@@ -69,6 +69,8 @@ struct Execution<'a> {
     /// The section of the current request, and the index of the first request behind that.
     section: &'a mut Section,
     section_end: usize,
+    /// While keys are locked: the end of the last range of related requests that has been found in that section.
+    range_end: usize,
     /// When that section began, in clock ticks.
     begun: u64,
     replies: replies::Replies,
@@ -135,6 +137,7 @@ impl Core {
             fragment,
             section,
             section_end: 0,
+            range_end: 0,
             begun: 0,
             replies: Default::default(),
             prefetched: fragment.keys_before(first),
@@ -176,7 +179,7 @@ impl Core {
         self.cx.dependency.set(outer);
         self.cx.round.take_commit();
         self.cx.round.depend_on_commit(commit);
-        if fragment.sections[0].has(|it| it.blocked.is_some()) {
+        if fragment.sections[0].has(|extras| extras.blocked.is_some() || extras.has_ended_early) {
             fragment.requests.truncate(fragment.ends.len());
         }
         if needs_all {
@@ -252,6 +255,7 @@ impl<'a> Execution<'a> {
     #[inline(always)]
     fn begin_section(&mut self, core: &mut Core, next: Option<&Section>) {
         self.section_end = next.map_or(self.end, |it| it.first as usize);
+        self.range_end = self.ends.len();
         let previous = (self.section.first as usize).checked_sub(1);
         self.count_replies(previous.map_or(0, |it| self.ends[it]));
         self.begun = core.cx.clock.last();
@@ -295,12 +299,6 @@ impl<'a> Execution<'a> {
             cores.sort_unstable();
             cores.dedup();
         }
-    }
-
-    /// Whether the current section may stop, and continue after other clients' requests.
-    #[inline]
-    fn may_stop(&self) -> bool {
-        self.split.is_none() || self.section.is_whole
     }
 
     /// Leaves the rest of a section that has stopped to its home core. False if the whole fragment has to stop.
@@ -388,9 +386,7 @@ impl<'a> Execution<'a> {
             .execs
             .first()
             .filter(|unit| unit.requests.start == index);
-        if core.cx.links.locks.has_any()
-            && self.awaits_key(core, exec.map_or(index + 1, |it| it.requests.end))
-        {
+        if self.ends_early(core) || self.awaits_workers(core) {
             return false;
         }
         let command = exec.map_or(request.command, |_| core.cx.table.exec().id);
@@ -443,25 +439,6 @@ impl<'a> Execution<'a> {
         !self.section.has(|it| it.blocked.is_some())
     }
 
-    /// Under backpressure: whether a section that has not begun returns home, because its first request is large or may be.
-    #[cold]
-    fn awaits_allowance(&mut self, core: &Core, command: u16) -> bool {
-        let args = self.fragment.args(&self.fragment.requests[self.ends.len()]);
-        if self.section.is_granted || args.caller.primary || self.long_commands() > 0 {
-            return false;
-        }
-        let (command, view) = (core.cx.table.by_id(command), &core.cx.allowance);
-        let size = || command.reply_size(&self.held[self.at], &args);
-        let bytes = match command.has_one_key().then(size).flatten() {
-            Some(bytes) if bytes >= view.large => Some(bytes),
-            None if self.growth.get() >= view.slice && may_be_large(&core.cx, command) => Some(0),
-            _ => None,
-        };
-        bytes
-            .inspect(|_| self.section.extras().wanted_bytes = bytes)
-            .is_some()
-    }
-
     /// Prefetches what the next requests need, unless that was done for earlier ones.
     #[inline(always)]
     fn prefetch(&mut self, core: &mut Core) {
@@ -485,43 +462,6 @@ impl<'a> Execution<'a> {
                 fragment.requests_before_key(index..self.end, self.prefetched),
             );
         }
-    }
-
-    /// The number of the section's requests that workers are running.
-    #[inline]
-    fn long_commands(&self) -> usize {
-        self.section.extras.as_ref().map_or(0, |it| it.long.len())
-    }
-
-    /// Whether the next requests, up to index `end`, have to wait for long commands. A batch that spans shards cannot.
-    #[cold]
-    fn awaits_key(&mut self, core: &Core, end: usize) -> bool {
-        if !self.may_stop()
-            || self
-                .section
-                .has(|it| it.long.last().is_some_and(|it| it.inputs.is_some()))
-        {
-            return false;
-        }
-        let mut requests = self.fragment.requests[self.ends.len()..end].iter();
-        let locked = requests.find_map(|it| {
-            locked_key(
-                &core.cx,
-                core.cx.table.by_id(it.command),
-                &self.fragment.args(it),
-            )
-        });
-        if let Some(lock) = locked {
-            self.section.extras().awaited.push(lock);
-        }
-        // Until its batch has ended, a blocked client could not be unblocked or disconnected.
-        let next = core
-            .cx
-            .table
-            .by_id(self.fragment.requests[self.ends.len()].command);
-        locked.is_some()
-            || self.long_commands() >= READS_MAX
-            || self.long_commands() > 0 && next.spec.flags.has(Flags::BLOCKING)
     }
 
     /// Prefetches what requests will read within collections, after their keys have been prefetched.
@@ -625,12 +565,7 @@ impl<'a> Execution<'a> {
             core.cx.counters_of(command).cross_shard.add(1);
         }
         if let Some(long) = resumed {
-            // The result counts toward `maxmemory` once other cores can see what it has replaced, and what has been freed.
-            self.held
-                .iter()
-                .for_each(|shard| core.cx.publish_shard(shard));
-            drop(long);
-            core.memory.check_before_next_write();
+            core.end_long_write(self.held, long);
             self.shown.clear(); // monitors have seen its first run
         }
         self.end_reply(core, request, start);
@@ -639,15 +574,13 @@ impl<'a> Execution<'a> {
     /// Notes the end of the last reply, or reserves its place if a worker will write it.
     #[inline(always)]
     fn end_reply(&mut self, core: &mut Core, request: &FragmentRequest, start: usize) {
+        if core.long.started.is_some() {
+            self.run_job_unless_allowed(core, request);
+        }
         self.separate_reply(request, start);
-        if core.long.started.is_some()
-            && let Some(long) = core.long.started.take()
-        {
-            let extras = self.section.extras();
-            extras.awaited.push(long.running);
-            extras
-                .long
-                .push(reserve_reply(long, &mut self.out, &mut self.ends));
+        if core.long.started.is_some() {
+            core.long
+                .pass_to_worker(&mut core.cx, self.section, &mut self.out, &mut self.ends);
         } else if !self.needs_all {
             self.ends.push(self.out.len());
         }

@@ -31,7 +31,9 @@ impl Exchange {
         } else {
             let barrier = cx.links.barrier();
             for (mut shard, mut fragment) in group.launch() {
-                if fragment.is_sequential {
+                if fragment.is_sequential && fragment.is_waiting() {
+                    shard = fragment.home; // its first request has begun there
+                } else if fragment.is_sequential {
                     shard = fragment.next_shard().expect("it needs one shard at a time");
                 }
                 fragment.barrier = barrier;

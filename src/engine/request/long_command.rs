@@ -5,6 +5,8 @@
 //! - A read takes effect when it begins. Its fragment continues, and the home core inserts the reply.
 //! - A write takes effect when it ends. Its fragment returns home, passes the admission checks again, and stores the worker's result.
 //! - A removal takes effect before the worker performs it (`structures/deferred.rs`), so reads of its key wait as well.
+//!
+//! A job that would let other clients into its pipeline runs on the shard instead (`neighbors.rs`).
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -14,8 +16,9 @@ use std::time::Duration;
 use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;
 use crate::context::{Context, Held, shard_refs};
+use crate::core::Core;
 use crate::net::{Awaited, Batch, Connection};
-use crate::request::exchange::Exchange;
+use slotwise_dispatch::client::ShardFn;
 use slotwise_dispatch::spec::Flags;
 use slotwise_dispatch::table::{Registered, is_exec};
 use slotwise_foundation::base::accounting::{InFlight, count_at_end};
@@ -24,7 +27,7 @@ use slotwise_foundation::base::in_flight::Reserved;
 use slotwise_foundation::base::pool::{Fallback, Pool};
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::Insertion;
-use slotwise_foundation::resp::request::{Args, Caller, Key, OwnedArgs};
+use slotwise_foundation::resp::request::{Args, Caller, Key, KeyHash, OwnedArgs};
 use slotwise_foundation::structures::deferred::Removal;
 use slotwise_foundation::structures::entry::Reader;
 use slotwise_shard::job::{self, Computed, Job, Kind, Store, Values};
@@ -34,17 +37,25 @@ use slotwise_shard::mesh::long_commands::{LongCommand, Version};
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::mesh::section::Section;
 use slotwise_shard::mesh::sync::lock;
-use slotwise_shard::{Freeing, ServerState, Shards, stored_bytes};
+use slotwise_shard::transaction::plan::Order;
+use slotwise_shard::{Freeing, ServerState, ShardGuard, Shards, stored_bytes};
 
+use crate::request::neighbors::{Neighbors, Placement};
+use crate::request::parse::{Item, LOOKAHEAD, resolve_command};
 use crate::request::pipeline::Disposition;
+use crate::request::plan::Plan;
 use crate::request::suspend::Continuation;
 
-/// The most long reads of a fragment at a time. The client's output limit is checked after this many.
-pub(super) const READS_MAX: usize = 16;
+/// The most long reads of a section at a time. One that can stop waits for its workers before it has more.
+pub(super) const READS_MAX: usize = LOOKAHEAD;
 /// When a key is released, the writes that have waited get this much time before the next long read can lock it.
 const WRITERS_FIRST_MS: i64 = 2;
 /// The reads that have waited behind them then pass for this long, so that a pipeline does not wait again for each one.
 const READERS_TURN_MS: i64 = 2;
+
+/// How often a range of requests waits for locks. Readers that take turns on several of its keys could keep it waiting for ever, so it
+/// then begins anyway, and its shard waits for their workers.
+pub(super) const RANGE_WAITS_MAX: u8 = 4;
 
 /// The usual memory of an element, from which the length of a job is estimated if its handler does not know it.
 const STORED_ELEMENT_BYTES: usize = 32;
@@ -57,11 +68,31 @@ thread_local! {
     static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
 }
 
+/// A long command whose handler has returned a job, which has not begun.
+pub(crate) struct Started {
+    long: LongCommand,
+    /// The number of elements that the job works on.
+    elements: usize,
+    work: Box<dyn FnOnce() + Send>,
+}
+
+impl Started {
+    /// Whether the command takes effect only when its job has ended.
+    pub fn is_write(&self) -> bool {
+        self.long.inputs.is_some()
+    }
+
+    /// The lock that is held until the job has ended.
+    pub fn running(&self) -> Lock {
+        self.long.running
+    }
+}
+
 /// A core's share of the long commands.
 #[derive(Default)]
 pub(crate) struct LongCommands {
-    /// The command that the last handler has passed to a worker.
-    pub started: Option<LongCommand>,
+    /// The job of the last handler. The caller of the handler passes it to a worker, or runs it itself.
+    pub started: Option<Started>,
     /// The number of CPUs that the server may use.
     cpus: usize,
     /// For the lock of a key: the indexes of the connections whose reads wait behind writes.
@@ -78,7 +109,7 @@ impl LongCommands {
         }
     }
 
-    /// Passes the job of a handler to a worker. `first` is what the handler has replied.
+    /// Shares the values that the job of a handler needs, and locks their keys. `first` is what the handler has replied.
     #[cold]
     pub(super) fn start(
         &mut self,
@@ -137,16 +168,42 @@ impl LongCommands {
             *lock(&outcome) = Some((Box::new(computed), ticks().wrapping_sub(begun)));
         });
         let running = cx.links.locks.acquire(vec![long.running]);
-        let work = move || {
+        let work = Box::new(move || {
             reader.finish();
             drop((guard, running));
-        };
+        });
+        self.started = Some(Started {
+            long,
+            elements,
+            work,
+        });
+    }
+
+    /// Passes the job of the last handler to a worker. For a read, it reserves the place of the reply.
+    #[cold]
+    pub(super) fn pass_to_worker(
+        &mut self,
+        cx: &mut Context,
+        section: &mut Section,
+        out: &mut Vec<u8>,
+        ends: &mut Vec<usize>,
+    ) {
+        let started = self.started.take().expect("the command is long");
         match cfg!(test) {
-            true => cx.simulated_jobs.push_back(Box::new(work)),
-            false => submit(self.cpus, elements, work),
+            true => cx.simulated_jobs.push_back(started.work),
+            false => submit(self.cpus, started.elements, started.work),
         }
-        self.started = Some(long);
         cx.clock.restart(ticks());
+        let mut long = started.long;
+        if long.inputs.is_none() {
+            // Every reply ends with this byte. The rest is inserted before it later.
+            long.at = out.len();
+            out.push(b'\n');
+            ends.push(out.len());
+        }
+        let extras = section.extras();
+        extras.awaited.push(long.running);
+        extras.long.push(long);
     }
 
     /// Whether a connection's reads pass the waiting writes, which could otherwise starve them.
@@ -155,70 +212,58 @@ impl LongCommands {
         start.is_some_and(|it| now_ms < *it.get_or_insert(now_ms) + READERS_TURN_MS)
     }
 
-    /// If a request that has run inline on `shard` was passed to a worker, gives it a batch in which it waits.
-    #[cold]
-    pub(super) fn batch_long_command(
-        &mut self,
-        cx: &Context,
-        exchange: &mut Exchange,
-        connection: &mut Connection,
-        shard: usize,
-        command: &Registered,
-        args: &Args<'_>,
-    ) {
-        let long = self.started.take().expect("the command is long");
-        let mut batch = exchange.new_batch(cx, connection, false);
-        let fragment = batch.push(shard, command, args, &mut exchange.pool);
-        fragment.commit = cx.round.commit(); // the reply leaves in a later round
-        let long = reserve_reply(long, &mut fragment.out, &mut fragment.ends);
-        let extras = fragment.last_section().extras();
-        extras.awaited.push(long.running);
-        extras.long.push(long);
-        connection.batch = Some(batch);
-    }
-
-    /// Defers a request for a locked key. A read that may be long waits once behind deferred writes, or readers could starve them.
+    /// Defers a range of related requests if one of them needs a locked key. Reads that may be long wait once behind deferred writes,
+    /// or readers could starve those.
     #[cold]
     pub(super) fn await_keys(
         &mut self,
         cx: &Context,
         clients: &mut Clients,
         connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
+        all: &Args<'_>,
+        range: &[Item],
     ) -> Option<Disposition> {
-        let flags = command.spec.flags;
-        let written = match &connection.client.multi {
-            Some(multi) if is_exec(command) => multi
-                .queue
-                .iter()
-                .find_map(|it| locked_key(cx, it.command, &it.args(args.caller))),
-            Some(_) => return None,
-            None => locked_key(cx, command, args),
+        if range.len() > 1 && connection.pacing.lock_waits >= RANGE_WAITS_MAX {
+            return None;
+        }
+        let requests = || {
+            range.iter().filter_map(|item| {
+                let mut args = item.hashed_args(all);
+                let command = resolve_command(cx, &mut args, item).ok()?.command;
+                Some((command, args))
+            })
         };
-        let is_contended = |name: &Lock| cx.links.locks.waiters(*name) > Some(0);
-        let is_short = flags.has(Flags::FAST) && args.len() < job::LONG_ELEMENTS;
-        let may_wait = !is_short && !cx.holds_writes();
-        let claimed = || {
-            let keys = command.distinct_keys(args);
-            keys.iter()
-                .map(|key| Lock::against_jobs(key.hashed()))
-                .find(|name| cx.links.locks.waiters(*name).is_some())
+        let multi = connection.client.multi.as_ref();
+        if multi.is_some() && !requests().any(|(command, _)| is_exec(command)) {
+            return None; // they are only queued
+        }
+        let queue = multi.iter().flat_map(|multi| &multi.queue);
+        let queued = queue.map(|queued| (queued.command, queued.args(all.caller)));
+        let locked = queued
+            .chain(requests())
+            .find_map(|(command, args)| locked_key(cx, command, &args));
+        // The first lock of one kind that has this many waiters, among the keys on which the requests may start a job.
+        let find_job_lock = |kind: fn(KeyHash) -> Lock, waiters_min: usize| {
+            let may_be_long = |(command, args): &(&Registered, Args<'_>)| {
+                let is_short =
+                    command.spec.flags.has(Flags::FAST) && args.len() < job::LONG_ELEMENTS;
+                !is_short && !cx.holds_writes()
+            };
+            requests()
+                .filter(may_be_long)
+                .flat_map(|(command, args)| command.distinct_keys(&args))
+                .map(|key| kind(key.hashed()))
+                .find(|name| cx.links.locks.waiters(*name) >= Some(waiters_min))
         };
-        let (name, reason) = match written.or_else(|| may_wait.then(claimed)?) {
+        let (name, reason) = match locked.or_else(|| find_job_lock(Lock::against_jobs, 0)) {
             Some(name) => (name, Awaited::Key(name)),
-            None if !may_wait => return None,
-            None if self.has_turn(connection.place.index, cx.clock.steady_ms()) => {
-                return None;
+            None => {
+                let name = find_job_lock(Lock::against_writes, 1)?;
+                if self.has_turn(connection.place.index, cx.clock.steady_ms()) {
+                    return None;
+                }
+                (name, Awaited::Writers)
             }
-            None => (
-                command
-                    .distinct_keys(args)
-                    .iter()
-                    .map(|key| Lock::against_writes(key.hashed()))
-                    .find(is_contended)?,
-                Awaited::Writers,
-            ),
         };
         let is_locked = cx
             .links
@@ -229,6 +274,9 @@ impl LongCommands {
                 .entry(name)
                 .or_default()
                 .push(connection.place.index);
+        }
+        if is_locked && range.len() > 1 && connection.batch.is_none() {
+            connection.pacing.lock_waits += 1;
         }
         is_locked.then(|| clients.suspended.defer(cx, connection, reason))
     }
@@ -244,6 +292,125 @@ impl LongCommands {
     }
 }
 
+impl Core {
+    /// Runs the job of the last handler on this core, and completes its command. The reply is appended to `out`.
+    #[cold]
+    pub(super) fn run_job_here(
+        &mut self,
+        held: &mut [ShardGuard],
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        let started = self.long.started.take().expect("the command is long");
+        let long = started.long;
+        let command = self.cx.table.by_id(long.command);
+        (started.work)();
+        match take_outcome(&long).expect("the job has run").0 {
+            Computed::Reply(reply) => {
+                let start = out.len();
+                match reply {
+                    Ok(reply) => out.extend_from_slice(&reply),
+                    Err(error) => self.cx.failed(command, &error, out, start),
+                }
+                self.command_log
+                    .ran(&mut self.cx, command, args, out.len() - start);
+            }
+            Computed::Store(store) => {
+                self.execute_plan(&mut shard_refs(held), command, store, args, out);
+                self.end_long_write(held, long);
+            }
+        }
+    }
+
+    /// Ends a long write that has stored its result. That counts toward `maxmemory` once other cores can see what it has replaced, and
+    /// what has been freed.
+    pub(super) fn end_long_write(&mut self, held: &[ShardGuard], long: LongCommand) {
+        held.iter().for_each(|shard| self.cx.publish_shard(shard));
+        drop(long);
+        self.memory.check_before_next_write();
+    }
+
+    /// Continues a request that has begun inline and returned a job. Returns true if the job has gone to a worker, for which the
+    /// connection then waits in a batch. Otherwise the reply is in the connection's output buffer.
+    #[cold]
+    pub(super) fn place_inline_job(
+        &mut self,
+        connection: &mut Connection,
+        shard: &mut ShardGuard,
+        neighbors: &Neighbors<'_>,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> bool {
+        let is_write = self.long.started.as_ref().is_some_and(Started::is_write);
+        let placement = neighbors.place_job(self, connection, args, is_write);
+        neighbors.placement.set(Some(placement));
+        let fragment = match placement {
+            Placement::Shard => {
+                let out = connection.output.buffer();
+                self.run_job_here(std::slice::from_mut(shard), args, out);
+                return false;
+            }
+            Placement::WorkerWithBatch => {
+                let plan = Plan::Sequential {
+                    count: 1,
+                    order: Order::Sequential,
+                    revisits: false,
+                    scripts: Default::default(),
+                };
+                let owners = [shard.index as u16];
+                self.exchange
+                    .add_sequential(&self.cx, connection, &plan, &owners, command, args);
+                connection
+                    .batch
+                    .as_mut()
+                    .expect("the request is in a batch")
+                    .fragment_for(0)
+            }
+            Placement::Worker | Placement::WorkerWithReads { .. } => {
+                let batch = self.exchange.new_batch(&self.cx, connection, false);
+                let batch = connection.batch.insert(batch);
+                batch.push(shard.index, command, args, &mut self.exchange.pool)
+            }
+        };
+        self.end_inline_request(fragment);
+        true
+    }
+
+    /// Runs a read on the home shard whose reply has to follow that of a worker. It joins the batch in which the connection waits.
+    #[cold]
+    pub(super) fn run_behind_long_read(
+        &mut self,
+        connection: &mut Connection,
+        shard: &mut ShardGuard,
+        command: &'static Registered,
+        handler: ShardFn,
+        args: &Args<'_>,
+    ) {
+        let batch = connection
+            .batch
+            .as_mut()
+            .expect("the long read has a batch");
+        let fragment = batch.push(shard.index, command, args, &mut self.exchange.pool);
+        let mut args = *args;
+        args.caller.borrows = false;
+        self.execute(shard, command, handler, &args, &mut fragment.out);
+        self.end_inline_request(fragment);
+    }
+
+    /// Completes the last request of a fragment, which has begun inline.
+    fn end_inline_request(&mut self, fragment: &mut Fragment) {
+        fragment.commit = self.cx.round.commit(); // the reply leaves in a later round
+        if self.long.started.is_some() {
+            let section = &mut fragment.sections[0];
+            self.long
+                .pass_to_worker(&mut self.cx, section, &mut fragment.out, &mut fragment.ends);
+        } else {
+            fragment.ends.push(fragment.out.len());
+        }
+        fragment.measure();
+    }
+}
+
 /// Drops the requests of a closed connection from the next one that may block, which would pop an element for nobody.
 pub(super) fn end_before_blocking(cx: &Context, fragment: &mut Fragment) {
     // No EXEC follows such a request in a batch.
@@ -255,20 +422,6 @@ pub(super) fn end_before_blocking(cx: &Context, fragment: &mut Fragment) {
     if let Some(at) = blocking {
         fragment.requests.truncate(at);
     }
-}
-
-/// For a read, ends its reply in `out` with the last byte of any reply. The rest is inserted before that later.
-pub(super) fn reserve_reply(
-    mut long: LongCommand,
-    out: &mut Vec<u8>,
-    ends: &mut Vec<usize>,
-) -> LongCommand {
-    if long.inputs.is_none() {
-        long.at = out.len();
-        out.push(b'\n');
-        ends.push(out.len());
-    }
-    long
 }
 
 /// A lock for which a request has to wait.
@@ -441,7 +594,7 @@ impl CommandLog {
             });
             section.spent += spent;
             self.count_run(cx, command, &long.args.args(caller), spent, reply.len());
-            reply.pop(); // `reserve_reply` has written the last byte
+            reply.pop(); // `pass_to_worker` has written the last byte
             let index = extras.inserted.partition_point(|it| it.at <= at);
             extras.inserted.insert(index, Insertion::owned(at, reply));
         }

@@ -11,12 +11,12 @@
 //! - `combined.rs`: asks other cores once for several requests
 //! - `admit.rs`: admits new requests; `checks.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
 //! - `backpressure.rs`: makes requests wait while too much memory is in flight; `reply_limit.rs` refuses replies that do not fit
-//! - `dependent.rs`: finds the requests of a pipeline that wait together
+//! - `dependent.rs`: finds the requests of a pipeline that wait together; `neighbors.rs` keeps workers from separating them
 //! - `removals.rs`: finds the writes that need the memory of an earlier removal
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
 //! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
-//! - `fragment.rs`: executes a fragment on its shard
+//! - `fragment.rs`: executes a fragment on its shard; `fragment/waits.rs` decides where it stops
 //! - `execute.rs`: runs a handler and counts it; `long_command.rs` passes long work to a worker thread
 //! - `query.rs`: takes the jobs of a query to all shards
 //! - `suspend.rs`: suspends requests and resumes them
@@ -40,6 +40,7 @@ pub(crate) mod input;
 mod launch;
 pub(crate) mod long_command;
 pub(crate) mod long_input;
+mod neighbors;
 pub(crate) mod parse;
 pub(crate) mod pause;
 pub(crate) mod pipeline;

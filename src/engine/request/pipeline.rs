@@ -15,7 +15,7 @@
 //!
 //! Three concerns interrupt the stages. Each has its own file, and none affects an ordinary request on an unloaded server:
 //!
-//! - `throttle.rs`: requests wait while memory, replication or a snapshot applies backpressure.
+//! - `throttle.rs`: requests wait while memory, replication or a snapshot applies backpressure, or a worker uses their keys.
 //! - `rewind.rs`: requests that were parsed or batched too early return to the input.
 //! - `push_order.rs`: the requests of a subscriber or a tracking client wait for the pushes that must precede their replies.
 //!
@@ -32,6 +32,7 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::request::cursor::{Cursor, Requests};
 use crate::request::dispatch::RequestPlan;
+use crate::request::neighbors::{Neighbors, Placement};
 use crate::request::parse::{Reading, Stop};
 use crate::request::plan::Plan;
 use crate::request::rewind::{keep_rewindable_input, mark_rewind_point, rewind_parser};
@@ -149,6 +150,9 @@ impl Core {
             return disposition;
         }
 
+        if let Some(batch) = &mut connection.batch {
+            batch.begin_window();
+        }
         let begun_earlier = cursor.requests;
         let mut begun = 0;
         let mut disposition = Disposition::Next;
@@ -166,15 +170,8 @@ impl Core {
             let plan = self.plan(connection, &all_args, items, &mut requests.needs, is_first);
             let plan = plan.and_then(|plan| {
                 let budget = &mut cursor.budget;
-                throttle_plan(
-                    &mut self.cx,
-                    connection,
-                    &plan,
-                    &requests.items,
-                    begun,
-                    budget,
-                )?;
-                Ok(plan)
+                let cx = &mut self.cx;
+                throttle_plan(cx, connection, plan, &all_args, requests, begun, budget)
             });
 
             // Stage 4: run.
@@ -222,6 +219,7 @@ impl Core {
         } = remaining;
         let runs_inline = plan.order() == Order::Alone;
         let mut throttle = RequestThrottle::new(self, &parsed.items);
+        let mut neighbors = Neighbors::new(bytes, parsed, first + plan.count());
         cursor.caller = connection.client.caller();
 
         for (index, item) in parsed.items[first..][..plan.count()].iter().enumerate() {
@@ -246,9 +244,11 @@ impl Core {
             // Run the request, or add it to the batch.
             let args = &mut item.hashed_args(&all_args);
             let pushed_bytes_before = self.cx.allowance.pushed_bytes;
+            neighbors.index = first + index;
             let request_plan = RequestPlan {
                 plan,
                 need: parsed.needs.get(index),
+                neighbors: &neighbors,
             };
             let disposition = self.dispatch(connection, request_plan, args, item);
             if disposition.is_postponed() {
@@ -268,7 +268,7 @@ impl Core {
             // Decide whether the next request may follow.
             let must_yield = if let Some(batch) = &mut connection.batch {
                 batch.requests += 1;
-                mark_rewind_point(batch, item, connection.commands, cursor);
+                mark_rewind_point(batch, plan, item, connection.commands, cursor);
                 false
             } else {
                 disposition == Disposition::Next
@@ -284,8 +284,12 @@ impl Core {
             if must_yield {
                 return Disposition::Yield;
             }
-            if disposition == Disposition::Stop {
-                return Disposition::Stop;
+            // After a long command, the connection waits only when the requests that are related to it have begun too.
+            match neighbors.placement.get() {
+                None | Some(Placement::Shard) if disposition != Disposition::Stop => {}
+                Some(Placement::WorkerWithBatch) => return Disposition::Next,
+                _ if neighbors.follows_long_read(neighbors.index + 1) => {}
+                _ => return Disposition::Stop,
             }
             if disposition == Disposition::Refused && !runs_inline {
                 // The plan assumed that each MULTI and EXEC succeeds, so the remaining requests need a new plan.
@@ -293,6 +297,9 @@ impl Core {
             }
         }
 
+        if neighbors.placement.get() == Some(Placement::Shard) {
+            cursor.budget = 0; // other clients have waited for a long command, so they go next
+        }
         // A batch with the order `Last` must finish before any later request is admitted.
         if plan.order() == Order::Last && connection.batch.is_some() {
             Disposition::Stop
@@ -455,11 +462,12 @@ fn postpone(cx: &Context, connection: &mut Connection, disposition: Disposition)
 }
 
 /// Releases the memory that a request has acquired while it waited to begin: a decoded RESTORE value, a grant from the memory
-/// allowance, and long arguments.
+/// allowance, and long arguments. The next request also counts its waits from zero.
 #[inline]
 fn release_waiting_memory(cx: &mut Context, connection: &mut Connection, cursor: &mut Cursor) {
     let is_in_multi = connection.client.multi.is_some();
     let pacing = &mut connection.pacing;
+    pacing.lock_waits = 0;
     if pacing.decoded.get() != 0 {
         // A RESTORE that was refused has not consumed its decoded value.
         connection.restoring = None;

@@ -50,6 +50,9 @@ pub(crate) enum Plan {
         revisits: bool,
         scripts: ScriptSummary,
     },
+    /// They read one hash slot, and form a sequential batch of their own, which reserves no memory for their replies. If those turn
+    /// out to be large, the batch ends early, and its remaining requests return to the input.
+    Unreserved(usize),
 }
 
 impl Plan {
@@ -65,6 +68,7 @@ impl Plan {
             Plan::Inline(count, _)
             | Plan::Parallel(count, _)
             | Plan::Admitted(count)
+            | Plan::Unreserved(count)
             | Plan::Sequential { count, .. } => count,
         }
     }
@@ -76,12 +80,13 @@ impl Plan {
             Plan::Inline(..) => Order::Alone,
             Plan::Parallel(..) | Plan::Admitted(_) | Plan::Borrowing(_) => Order::Split,
             Plan::Sequential { order, .. } => order,
+            Plan::Unreserved(_) => Order::Last,
         }
     }
 
     pub fn scripts(&self) -> ScriptSummary {
         match *self {
-            Plan::Admitted(_) => ScriptSummary::default(),
+            Plan::Admitted(_) | Plan::Unreserved(_) => ScriptSummary::default(),
             Plan::Inline(_, scripts)
             | Plan::Parallel(_, scripts)
             | Plan::Borrowing(scripts)
@@ -134,7 +139,7 @@ impl Core {
         is_first: bool,
     ) -> Result<Plan, Disposition> {
         let cx = &self.cx;
-        if cx.shards == 1 {
+        if cx.shards == 1 && connection.batch.is_none() {
             let may_publish = |it: &Item| it.command.is_some_and(|it| !it.has_one_key());
             if distinct(items).any(may_publish)
                 && !self.clients.barrier.is_clear(cx)
@@ -307,6 +312,35 @@ impl Core {
             self.await_subscribers(connection, &items[..count])?;
         }
         Ok(plan)
+    }
+
+    /// Whether the next plan would add the first `count` of these requests to a sequential batch, and with them the EXEC for which they
+    /// are queued.
+    #[cold]
+    pub(super) fn can_join_sequential(
+        &self,
+        connection: &Connection,
+        all: &Args<'_>,
+        items: &[Item],
+        count: usize,
+    ) -> bool {
+        let conditions = Conditions {
+            open: Some(Order::Sequential),
+            home: None,
+            observed: observed_flags(self),
+            after_removal: None,
+        };
+        let needs = vec![OnceCell::new(); items.len()];
+        let window = Window::new(self, &connection.client, (all, items), &needs, conditions);
+        let planned = plan::plan(&window.orders, conditions.open, None, |index| {
+            window.need(index)
+        });
+        let joining = planned.map_or(0, |(joining, _)| joining);
+        let leaves_exec = items
+            .get(joining)
+            .and_then(|item| item.command)
+            .is_some_and(is_exec);
+        joining >= count && !leaves_exec && !self.aof.awaits_disk(&self.cx, connection)
     }
 
     /// Defers requests that publish until the subscriptions that arrived before them have run.

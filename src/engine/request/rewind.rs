@@ -4,6 +4,7 @@
 //!
 //! A batch also runs ahead: the requests that follow a blocking command such as BLPOP join its batch, on the assumption that it will
 //! find data. The functions here record what is needed to take them back. If the command does block, `net/rewind.rs` restores them.
+//! The same happens to the reads of a [`Plan::Unreserved`] that follow large replies.
 
 use crate::net::{Batch, Connection};
 use slotwise_dispatch::spec::Flags;
@@ -12,6 +13,7 @@ use slotwise_shard::transaction::plan::Order;
 
 use crate::request::cursor::{Cursor, Requests};
 use crate::request::parse::{Item, Stop};
+use crate::request::plan::Plan;
 
 /// The most requests that join a batch after a blocking command. It bounds the work that is wasted if the command does block.
 const REWIND_MAX: u32 = 128;
@@ -35,18 +37,24 @@ pub(super) fn rewind_parser(
     }
 }
 
-/// If the request that has just joined the batch is a blocking command, records the position after it as a point to rewind to.
+/// If the batch may end after the request that has just joined it, records the position after it as a point to rewind to.
 /// `commands` is the number of commands that the connection has begun so far.
 #[inline(always)]
 pub(super) fn mark_rewind_point(
     batch: &mut Batch,
+    plan: &Plan,
     item: &Item,
     commands: u64,
     cursor: &mut Cursor,
 ) {
     let is_blocking = |command: &Registered| command.spec.flags.has(Flags::BLOCKING);
-    if batch.order >= Order::Blocking && item.command.is_some_and(is_blocking) {
-        let requests = batch.fragment_for(0).requests.len();
+    let is_unreserved = matches!(plan, Plan::Unreserved(_));
+    if batch.order >= Order::Blocking && (is_unreserved || item.command.is_some_and(is_blocking)) {
+        let fragment = batch.fragment_for(0);
+        if is_unreserved {
+            fragment.last_section().extras().is_unreserved = true;
+        }
+        let requests = fragment.requests.len();
         batch.rewind.mark(requests, commands, cursor.bytes);
         cursor.budget = cursor.budget.min(REWIND_MAX);
     }

@@ -1,7 +1,7 @@
-//! Lets backpressure stop a pipeline ahead of admission: before a plan runs, and before each request.
+//! Lets backpressure and locked keys stop a pipeline ahead of admission: before a plan runs, and before each request.
 //!
-//! The conditions themselves are elsewhere. `backpressure.rs` limits the memory of requests and replies in flight, and `admit.rs`
-//! knows when writes have to wait for replication, a snapshot, a slot migration or eviction.
+//! The conditions themselves are elsewhere. `backpressure.rs` limits the memory of requests and replies in flight, `admit.rs` knows when
+//! writes have to wait for replication, a snapshot, a slot migration, a pause or eviction, and `long_command.rs` knows the locks.
 
 use crate::net::Connection;
 use slotwise_foundation::resp::request::Args;
@@ -9,13 +9,15 @@ use slotwise_shard::transaction::plan::Order;
 
 use crate::context::Context;
 use crate::core::Core;
-use crate::request::backpressure::{hold, hold_inline, reserve_replies};
-use crate::request::dependent::range_at;
+use crate::request::backpressure::{Fit, hold, hold_inline, reserve_replies};
+use crate::request::cursor::Requests;
+use crate::request::dependent::{are_dependent, are_related, range_at};
 use crate::request::parse::Item;
 use crate::request::pipeline::Disposition;
 use crate::request::plan::Plan;
 
-/// Applies the limit on memory in flight to a plan, whose requests begin at `items[first]`. Returns an error if they have to wait.
+/// Applies the limit on memory in flight to a plan, whose requests begin at index `first`. Returns the plan that runs, or an error if
+/// the requests have to wait.
 ///
 /// Requests that join a batch reserve memory for their replies. If only some of the replies fit, `budget` is lowered, so that the
 /// connection yields after those requests.
@@ -23,44 +25,57 @@ use crate::request::plan::Plan;
 pub(super) fn throttle_plan(
     cx: &mut Context,
     connection: &mut Connection,
-    plan: &Plan,
-    items: &[Item],
+    plan: Plan,
+    all_args: &Args<'_>,
+    requests: &Requests,
     first: usize,
     budget: &mut u32,
-) -> Result<(), Disposition> {
+) -> Result<Plan, Disposition> {
     if plan.order() != Order::Alone && !connection.client.primary {
-        let fitting = reserve_replies(cx, connection, items, first..first + plan.count())?;
-        if fitting < plan.count() {
-            *budget = (*budget).min(fitting as u32);
+        match reserve_replies(
+            cx,
+            connection,
+            all_args,
+            requests,
+            first..first + plan.count(),
+        )? {
+            Fit::All => {}
+            Fit::First(count) => *budget = (*budget).min(count as u32),
+            Fit::Unreserved(count) => return Ok(Plan::Unreserved(count)),
         }
     } else if first == 0
         && cx.has_backpressure()
-        && let Some(disposition) = hold_inline(cx, connection, items)
+        && let Some(disposition) = hold_inline(cx, connection, &requests.items)
     {
         return Err(disposition);
     }
-    Ok(())
+    Ok(plan)
 }
 
-/// Decides for each request of a plan whether backpressure makes it wait.
+/// Decides for each request of a plan whether backpressure or a locked key makes it wait.
 ///
-/// No other client may run between dependent requests, such as an LRANGE and the LTRIM that follows it (`dependent.rs`). So the
-/// first request of a dependent range waits if any request in that range would, and the others are not checked here.
+/// No other client may run within a range of requests, such as an LRANGE and the LTRIM that follows it (`dependent.rs`). So the
+/// first request of a range waits if any request in that range would, and the others do not wait.
 pub(super) struct RequestThrottle {
-    /// Whether writes are being throttled and several requests were parsed together. A lone request needs no such check here, because
-    /// admission throttles it.
-    throttles_writes: bool,
-    /// The number of requests that have already been divided into dependent ranges.
-    searched: usize,
+    /// Whether several requests were parsed together. Admission itself makes a lone write wait.
+    is_pipelined: bool,
+    /// Whether such requests meet a reason for writes to wait that cannot change while they begin.
+    holds_writes: bool,
+    /// The number of requests that have already been divided into ranges of dependent requests, and of related ones.
+    searched_dependent: usize,
+    searched_related: usize,
 }
 
 impl RequestThrottle {
     /// Creates the throttle for requests that were parsed together.
     #[inline(always)]
     pub fn new(core: &Core, items: &[Item]) -> Self {
+        let is_pipelined = items.len() > 1;
         RequestThrottle {
-            throttles_writes: items.len() > 1 && core.throttles_writes(),
-            searched: 0,
+            is_pipelined,
+            holds_writes: is_pipelined && core.cx.may_hold_writes(),
+            searched_dependent: 0,
+            searched_related: 0,
         }
     }
 
@@ -74,11 +89,50 @@ impl RequestThrottle {
         items: &[Item],
         index: usize,
     ) -> Option<Disposition> {
-        if !(self.throttles_writes || core.cx.has_backpressure()) {
-            return None;
+        let throttles_writes =
+            self.holds_writes | (self.is_pipelined & core.lacks_memory_for_writes());
+        if throttles_writes || core.cx.has_backpressure() {
+            let disposition = self.check_dependent(core, connection, all_args, items, index);
+            if disposition.is_some() {
+                return disposition;
+            }
         }
-        let range = range_at(items, index, &mut self.searched)?;
+        match core.cx.links.locks.has_any() {
+            true => self.check_related(core, connection, all_args, items, index),
+            false => None,
+        }
+    }
+
+    #[cold]
+    fn check_dependent(
+        &mut self,
+        core: &mut Core,
+        connection: &mut Connection,
+        all_args: &Args<'_>,
+        items: &[Item],
+        index: usize,
+    ) -> Option<Disposition> {
+        let range = range_at(items, index, are_dependent, &mut self.searched_dependent)?;
         core.await_throttles(connection, all_args, &range[1..])
             .or_else(|| hold(&mut core.cx, connection, all_args, range))
+    }
+
+    #[cold]
+    fn check_related(
+        &mut self,
+        core: &mut Core,
+        connection: &mut Connection,
+        all_args: &Args<'_>,
+        items: &[Item],
+        index: usize,
+    ) -> Option<Disposition> {
+        let range = match &connection.client {
+            client if !client.authenticated => return None,
+            // A primary has already decided what runs between the commands of its stream.
+            client if client.primary => &items[index..=index],
+            _ => range_at(items, index, are_related, &mut self.searched_related)?,
+        };
+        core.long
+            .await_keys(&core.cx, &mut core.clients, connection, all_args, range)
     }
 }

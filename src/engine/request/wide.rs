@@ -13,6 +13,7 @@ use slotwise_search_commands::is_guarded;
 use crate::clients::blocked::register;
 use crate::clients::monitor::feed_monitors;
 use crate::core::Core;
+use crate::request::neighbors::Neighbors;
 use crate::request::plan::Plan;
 use crate::request::window::{need_of, prefers_home};
 use crate::transaction::pending::ShardsTask;
@@ -20,10 +21,11 @@ use crate::transaction::schedule::is_shown_when_run;
 
 impl Core {
     /// Runs a command that is not for a single key. No other command of this connection is running.
-    pub(crate) fn run_wide(
+    pub(super) fn run_wide(
         &mut self,
         connection: &mut Connection,
         planned: &Plan,
+        neighbors: &Neighbors<'_>,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -49,7 +51,7 @@ impl Core {
                 self.run_exclusive(connection, cx.everyone(), task);
             }
             run if cx.shards == 1 || matches!(run, Run::Any(_)) && command.spec.keys.is_empty() => {
-                self.run_here(connection, command, args)
+                self.run_here(connection, neighbors, command, args)
             }
             run => match (run, &need_of(cx, command, args, false).owners[..]) {
                 (Run::Keys { plan, .. } | Run::Plan(plan, _), owners @ [_, _, ..])
@@ -59,7 +61,7 @@ impl Core {
                     self.run_exclusive(connection, owners.to_vec(), task);
                 }
                 (_, owners) if owners.iter().all(|it| usize::from(*it) == cx.index) => {
-                    self.run_here(connection, command, args)
+                    self.run_here(connection, neighbors, command, args)
                 }
                 (_, owners) => self
                     .exchange
@@ -72,6 +74,7 @@ impl Core {
     fn run_here(
         &mut self,
         connection: &mut Connection,
+        neighbors: &Neighbors<'_>,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -96,16 +99,9 @@ impl Core {
             let home = (self.cx.index, connection.place);
             let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);
-        } else if self.long.started.is_some() {
-            self.long.batch_long_command(
-                &self.cx,
-                &mut self.exchange,
-                connection,
-                shard.index,
-                command,
-                args,
-            );
-        } else {
+        } else if self.long.started.is_none()
+            || !self.place_inline_job(connection, &mut shard, neighbors, command, args)
+        {
             if !shard.shared_strings.is_empty() {
                 connection
                     .output

@@ -239,8 +239,10 @@ impl<'a> Window<'a> {
                 Order::Alone
             }
             Run::Shard(_) | Run::Any(_) | Run::Every { .. } => Order::Split,
+            // The shares of a request cannot be refused, so a write that may be out of memory is not divided.
             Run::Keys { step, .. }
-                if (args.len() - 1).is_multiple_of(step.into()) && !args.has_long() =>
+                if (args.len() - 1).is_multiple_of(step.into())
+                    && !(args.has_long() || self.may_lack_memory(flags)) =>
             {
                 // The events of its shares would have the same position.
                 if self.has_listener(command, args) {
@@ -291,6 +293,12 @@ impl<'a> Window<'a> {
             order = order.max(self.order_for_observers(order, command, args));
         }
         (order, role)
+    }
+
+    /// Whether commands with these flags are refused for lack of memory, unless earlier requests free some.
+    #[inline]
+    fn may_lack_memory(&self, flags: Flags) -> bool {
+        self.core.memory.is_exhausted() && flags.has(Flags::DENYOOM)
     }
 
     /// The least order with which monitors, blocked clients and the client itself see a request in its place.
@@ -432,6 +440,7 @@ impl<'a> Window<'a> {
         // The same goes for following its reply with the client's own invalidations.
         let is_whole = self.may_watch && !self.watched(span, exec).is_empty()
             || self.core.memory.is_limited() && flags.any(Flags::EXPANDS.and(Flags::MAY_REPLICATE))
+            || self.may_lack_memory(flags)
             || self.client.tracking.is_some() && flags.any(Flags::CHANGES);
         let need = || self.needs[exec].get_or_init(|| self.need_of_exec(span, exec));
         match is_whole && need().owners.len() != 1 {

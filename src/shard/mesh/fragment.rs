@@ -71,6 +71,8 @@ pub struct Fragment {
     apart: Vec<Text>,
     /// Some request is a share of a larger one.
     has_shares: bool,
+    /// The indexes of requests that were not parsed together with the previous one. They are recorded only for a batch with one section.
+    pub window_starts: Vec<usize>,
     /// The ranges of requests that belong to an EXEC.
     pub execs: Vec<ExecUnit>,
     /// The index of each WATCH, with the client's token.
@@ -223,6 +225,7 @@ impl Fragment {
         self.stand_ins.clear();
         self.shards.clear();
         self.watches.clear();
+        self.window_starts.clear();
         (self.shown, self.job) = (None, None);
         (self.is_atomic, self.is_slow, self.has_shares) = (false, false, false);
         (self.is_sequential, self.needs_several, self.stays_home) = (false, false, false);
@@ -343,6 +346,12 @@ impl Fragment {
             unit.requests = unit.requests.start - start..unit.requests.end - start;
             into.execs.push(unit);
         }
+        let window_starts = self
+            .window_starts
+            .iter()
+            .filter(|at| (start..end).contains(at));
+        into.window_starts
+            .extend(window_starts.map(|at| at - start));
         let watches = self
             .watches
             .extract_if(.., |it| (start..end).contains(&it.0));

@@ -65,6 +65,12 @@ pub struct Extras {
     pub awaited: Vec<Lock>,
     /// It has not begun, and waits at its home core for this many bytes of the allowance. Zero stands for an unknown size.
     pub wanted_bytes: Option<usize>,
+    /// How often its next range of requests has waited for a locked key.
+    pub lock_waits: u8,
+    /// No memory is reserved for its replies, so it ends early if they are large.
+    pub is_unreserved: bool,
+    /// It has ended for that reason, and its remaining requests return to the connection's input.
+    pub has_ended_early: bool,
     /// The requests from this index on were skipped, so that other sections need not wait with them.
     pub skipped_from: Option<usize>,
     /// The last request has blocked its client, and has no reply yet.

@@ -5,7 +5,7 @@
 
 use smallvec::SmallVec;
 
-use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::base::slot::{Slot, shard_of};
 
 /// Shard indexes, ascending, each once.
 pub type Owners = SmallVec<u16, 16>;
@@ -41,6 +41,16 @@ pub struct Need {
     pub slots: Slots,
     /// Their shards, or all if it may use other keys.
     pub owners: Owners,
+}
+
+impl Need {
+    /// What a request needs whose keys are all in this slot, on a server with this many shards.
+    pub fn of_slot(slot: Slot, shards: usize) -> Need {
+        Need {
+            slots: Slots::from(&[slot]),
+            owners: Owners::from(&[shard_of(slot, shards) as u16]),
+        }
+    }
 }
 
 /// Returns how many of the requests with these `orders` run next, and in which order; `None` if the connection's open `batch` has to

@@ -1,4 +1,4 @@
-"""Backpressure lets no other client run between a pipeline's write and its other requests for the same hash slot."""
+"""Backpressure lets no other client run between the requests of a pipeline for one hash slot."""
 
 import contextlib
 
@@ -43,3 +43,15 @@ def test_increments_around_reads_are_consecutive(servers, limit, between):
         client.must("SET", "{n}text", bytes(300))
         replies = race(server, [("INCR", "n"), *between, ("INCR", "n")])
         assert [each[-1] - each[0] for each in replies] == [1] * CLIENTS
+
+
+def test_reads_behind_large_replies_return_to_the_input_and_run_once(servers, limit):
+    lengths = [1, 3000, 2, 9000, 3, 9000, 9000, 4] * 4
+    with servers.slotwise(*limit, "--move-clients", "no") as server, server.client() as client:
+        client.must("RPUSH", "list", *(b"%01000d" % n for n in range(max(lengths))))
+        for _ in range(3):  # the connections are on different cores
+            with server.client() as reader:
+                reader.send_raw(b"".join(encode("LRANGE", "list", 0, length - 1) for length in lengths) + encode("ECHO", "end"))
+                assert [len(reader.read()[0].value()) for _ in lengths] == lengths
+                assert reader.read()[0].value() == b"end"
+        assert f"cmdstat_lrange:calls={3 * len(lengths)},".encode() in client.must("INFO", "commandstats")

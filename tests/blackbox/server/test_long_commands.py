@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster_kit import field
-from support import ErrorReply, encode, wait_until
+from support import ErrorReply, encode, readable, wait_until
 
 SIZE = 20_000
 FILL = """for i = ARGV[1] + 1, ARGV[1] + 1000 do local c, m = redis.call, 'member:' .. i
@@ -240,20 +240,20 @@ def test_long_commands_stay_atomic_while_their_keys_are_written(filled):
         assert [reader.result() for reader in readers] == [{SIZE + 1}] * 2
 
 
-@pytest.mark.parametrize("neighbors", ["", "abcd"], ids=["one-slot", "pipeline-across-shards"])
-def test_other_keys_are_served_during_a_long_command(filled, neighbors):
-    """The counter could not rise between the two increments if the command held its shard."""
-    with filled.client() as slow, filled.client() as other, ThreadPoolExecutor() as pool:
-        def increments_during_union():
-            slow.send_raw(encode("INCR", "{y}n") + encode(*SLOW_WRITE) + encode("INCR", "{y}n") + b"".join(encode("TYPE", it) for it in neighbors))
-            replies = pool.submit(lambda: [slow.read()[0].value() for _ in range(3 + len(neighbors))])
-            while not replies.done():
-                other.must("INCR", "{y}n")
-            before, size, after, *_ = replies.result()
-            assert size == SIZE
-            return after - before - 1
+@pytest.mark.parametrize("neighbors", ["", "y", "abcd"], ids=["alone", "pipeline-on-one-slot", "pipeline-across-shards"])
+@pytest.mark.parametrize("command", [SLOW_READ, SLOW_WRITE], ids=["read", "write"])
+def test_other_keys_are_served_during_a_long_command(filled, neighbors, command):
+    """The counter could not be raised after the command has begun, and before its reply, if the command held its shard."""
+    with filled.client() as slow, filled.client() as other:
+        def increments_during_command():
+            begin(filled, slow, command, *(("TYPE", f"{{{name}}}missing") for name in neighbors))
+            increments = 0
+            while other.must("INCR", "{y}n") and not readable(slow):
+                increments += 1
+            assert [slow.read()[0].value() for _ in range(1 + len(neighbors))] == [SIZE, *[b"none"] * len(neighbors)]
+            return increments
 
-        wait_until(lambda: increments_during_union() > 3, 60, "requests during the command")
+        wait_until(lambda: increments_during_command() > 3, 60, "requests during the command")
 
 
 def test_a_long_write_is_admitted_and_counted_once(filled):
@@ -268,9 +268,11 @@ def test_a_long_write_is_admitted_and_counted_once(filled):
 
 
 def test_long_writes_do_not_starve_a_read(filled):
+    # Each write begins a window of 32 requests, so that it may wait for a worker.
+    writes = [("ZUNIONSTORE", "{y}out", 1, "y"), *[("TYPE", "y")] * 31] * 200
     with filled.client() as reader, filled.client() as first, filled.client() as second:
         for writer in (first, second):
-            begin(filled, writer, *[("ZUNIONSTORE", "{y}out", 1, "y")] * 200, ("SET", "{y}done", 1))
+            begin(filled, writer, *writes, ("SET", "{y}done", 1))
         assert reader.must("ZRANGE", "y", 0, 0) == [b"member:1"]
         assert reader.must("GET", "{y}done") is None
 
@@ -289,9 +291,10 @@ def test_a_demotion_during_a_long_command_refuses_only_writes(filled):
     with filled.client() as client, filled.client() as operator, socket.create_server(("127.0.0.1", 0)) as silent:
         def is_demoted_in_time():
             operator.must("REPLICAOF", "NO", "ONE")
-            begin(filled, client, SLOW_READ, ("ZREM", "y", "none"), ("SCARD", "a"), ("MULTI",), ("DEL", "none"), ("EXEC",))
+            # The write may wait for the read only because it is not among the same 32 requests.
+            begin(filled, client, *[("TYPE", "y")] * 31, SLOW_READ, ("ZREM", "y", "none"), ("SCARD", "a"), ("MULTI",), ("DEL", "none"), ("EXEC",))
             operator.must("REPLICAOF", *silent.getsockname())
-            size, removed, members, _, _, executed = (client.read()[0].value() for _ in range(6))
+            *_, size, removed, members, _, _, executed = (client.read()[0].value() for _ in range(37))
             assert (size, members) == (SIZE, SIZE)
             return removed != 0 and (removed.split()[0], executed.split()[0])
 

@@ -80,11 +80,13 @@ def test_other_keys_are_served_while_a_request_waits_for_a_removal(server):
     with server.client() as slow, server.client() as other, ThreadPoolExecutor() as pool:
         def increments_during_removal():
             fill(slow)
-            requests = [("INCR", "{z}n"), ("ZREMRANGEBYRANK", "z", 0, SIZE // 4 - 1), ("ZRANK", "z", f"member:{SIZE}"), ("INCR", "{z}n")]
+            # The read must not be among the same 32 requests as the removal, because no other client may run between those.
+            removal = [("INCR", "{z}n"), *[("TYPE", "z")] * 30, ("ZREMRANGEBYRANK", "z", 0, SIZE // 4 - 1)]
+            requests = [*removal, ("ZRANK", "z", f"member:{SIZE}"), ("INCR", "{z}n")]
             replies = pool.submit(slow.pipeline, requests)
             while not replies.done():
                 other.must("INCR", "{z}n")
-            before, removed, rank, after = replies.result()
+            before, *_, removed, rank, after = replies.result()
             assert (removed, rank) == (SIZE // 4, SIZE - SIZE // 4 - 1)
             return after - before - 1
 

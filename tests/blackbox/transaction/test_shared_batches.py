@@ -103,17 +103,19 @@ def test_a_client_that_waits_for_a_worker_holds_up_no_other(servers, neighbor):
         slow.must("SADD", source, *range(50_000))
         rest = [("MULTI",), ("SCARD", target), ("INCR", counter), ("EXEC",), ("EVAL", READ, 1, counter), ("DEL", counter, target)]
         slow.must("EVAL", READ, 1, counter)
+        # The write would not go to a worker if the request before it used its hash slot.
+        earlier = next(name for name in map("other:{}".format, itertools.count()) if binascii.crc_hqx(name.encode(), 0) % SHARDS == 1)
 
         def is_overtaken():
             send_together(server, {
                 other: [neighbor],
-                slow: [("INCR", counter), ("SUNIONSTORE", target, *[source] * 30), *rest],
+                slow: [("SET", earlier, 1), ("SUNIONSTORE", target, *[source] * 30), ("INCR", counter), *rest],
                 writer: [("SADD", source, 0)],
                 quick: [("SCARD", source)],
             })
             assert (replies(quick), replies(other)) == ([50_000], [0])
             is_running = quick.must("EXISTS", target) == 0 and not readable(slow)
-            assert replies(slow, 8) == [1, 50_000, b"OK", b"QUEUED", b"QUEUED", [50_000, 2], b"2", 2]
+            assert replies(slow, 9) == [b"OK", 50_000, 1, b"OK", b"QUEUED", b"QUEUED", [50_000, 2], b"2", 2]
             assert replies(writer) == [0]
             return is_running
 
