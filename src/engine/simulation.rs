@@ -7,6 +7,7 @@
 //! - `long_values.rs`: further operations, whose strings are sent and received without copies
 //! - `client.rs`: a connection as its client sees it
 //! - `history.rs`: checks the order of operations, also in recovered and replicated data
+//! - `isolation.rs`: checks that no other client runs within a short pipeline
 //! - `eviction.rs`: checks that only stored memory evicts keys
 //! - `messages.rs`: checks that messages, keyspace events and subscription changes fit the order of operations
 //! - `pushes.rs`: checks the order of invalidations, and the durability of writes with keyspace events
@@ -26,6 +27,8 @@ mod disk;
 pub(super) mod eviction;
 #[cfg(test)]
 mod history;
+#[cfg(test)]
+mod isolation;
 #[cfg(test)]
 mod long_values;
 #[cfg(test)]
@@ -53,6 +56,7 @@ use slotwise_shard::job::IS_FORCED;
 
 use client::Client;
 use history::History;
+use isolation::SlowDisk;
 use server::Server;
 use workload::{Op, Workload};
 
@@ -108,6 +112,7 @@ struct Simulation {
     clients: Vec<Client>,
     random: Random,
     rewrites_left: u32,
+    slow_disk: SlowDisk,
     /// Clients connect to this many cores. With few, their batches share groups.
     home_cores: u64,
     /// The last client that has sent SCRIPT KILL.
@@ -124,6 +129,7 @@ impl Simulation {
         let may_rewrite = config.appendonly && config.shards <= 8 && one_in(&mut random, 3);
         Simulation {
             rewrites_left: 2 * u32::from(may_rewrite),
+            slow_disk: SlowDisk::default(),
             home_cores: config.shards.into(),
             server: Server::start(seed, config, quantum, has_replica),
             workload,
@@ -166,6 +172,9 @@ impl Simulation {
             has_acted |= client.act(&self.server, &mut self.history, &mut self.random)?;
         }
         has_acted |= self.server.advance_disks(&mut self.random);
+        if self.workload.has_slow_disk {
+            has_acted |= self.slow_disk.act(&self.server, &mut self.random);
+        }
         if self.server.disk.is_rewriting() && (!has_acted || one_in(&mut self.random, 50)) {
             has_acted |= self
                 .server
@@ -313,11 +322,15 @@ fn simulate_workload(
         config.notify_keyspace_events != 0
     );
     let (quantum, has_replica) = (pick(&mut random, &[15, 50, 200]), !one_in(&mut random, 3));
+    let has_logs = config.appendonly;
     let mut simulation = Simulation::start(seed, config, quantum, has_replica);
     simulation.home_cores = simulation
         .home_cores
         .min(pick(&mut random, &[1, 2, 64, 64]));
     focus(&mut simulation.workload, &mut random);
+    if simulation.workload.has_slow_disk && has_logs {
+        simulation.rewrites_left = 20;
+    }
     let outcome = simulation.run();
     if outcome.is_err() && seeds(2).count() == 1 {
         simulation.print();

@@ -9,12 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::{AppendFsync, Config};
-use slotwise_shard::job::IS_FORCED;
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
 use super::workload::{KEY_SET, LEASE_MS, Meaning, OTHER_DB, QUEUES, TOKEN};
-use super::{messages, pushes};
+use super::{isolation, messages, pushes};
 
 /// The arguments of a request.
 pub(super) type Command = Vec<Vec<u8>>;
@@ -29,8 +28,12 @@ const CLOCK_LAG_MS: i64 = 2;
 pub(super) struct History {
     now: u64,
     syncs_always: bool,
-    /// The server may refuse requests, or interrupt a pipeline to evict keys.
+    /// The server may refuse requests.
     may_refuse: bool,
+    /// Scripts may exceed their time limit, and so interrupt other pipelines.
+    has_busy_scripts: bool,
+    /// The allowance for memory in flight is so small that reads may have to wait for it.
+    has_backpressure: bool,
     /// The time of each crash, and the commands that recovery has kept.
     crashes: Vec<(u64, Vec<Command>)>,
     stream: Vec<Command>,
@@ -267,10 +270,13 @@ fn is_whole(key_set: &BTreeMap<&[u8], &[u8]>) -> bool {
 
 impl History {
     pub fn new(config: &Config) -> Self {
+        let has_busy_scripts = config.busy_reply_threshold_ms < 100;
         History {
             now: 0,
             syncs_always: config.appendfsync == AppendFsync::Always,
-            may_refuse: config.maxmemory > 0 || config.busy_reply_threshold_ms < 100,
+            may_refuse: config.maxmemory > 0 || has_busy_scripts,
+            has_busy_scripts,
+            has_backpressure: config.maxmemory > 0 || config.in_flight_memory_limit > 0,
             crashes: Vec::new(),
             stream: Vec::new(),
         }
@@ -429,46 +435,13 @@ impl History {
                     }
                 }
             }
-            self.check_adjacency(&graph.nodes, &writers)?;
+            if !self.has_busy_scripts {
+                isolation::check(&graph.nodes, key, &writers, self.has_backpressure)?;
+            }
         }
         edges
             .into_iter()
             .for_each(|(from, to, reason)| graph.add(from, to, reason));
-        Ok(())
-    }
-
-    /// No other client writes to a key between the requests of one read.
-    fn check_adjacency(&self, nodes: &[Node<'_>], writers: &[usize]) -> Verdict {
-        let pipeline = |node: &Node<'_>| Some((node.client, node.record.whole_pipeline?));
-        let subscribes = |request: &Command| request[0].ends_with(b"SUBSCRIBE");
-        let mut ended = BTreeSet::new();
-        for two in writers
-            .windows(2)
-            .filter(|_| !self.may_refuse && !IS_FORCED.get())
-        {
-            let (before, after) = (pipeline(&nodes[two[0]]), pipeline(&nodes[two[1]]));
-            if before != after {
-                ended.extend(before);
-                let yields = || {
-                    nodes.iter().any(|it| {
-                        // A client that gets pushes waits for its own within a pipeline.
-                        let request = &it.record.op.requests[0];
-                        let gets_pushes = it.client == nodes[two[1]].client
-                            && (it.record.op.requests.iter().any(subscribes)
-                                || request[0] == b"CLIENT" && request[1] == b"TRACKING");
-                        gets_pushes || pipeline(it) == after && it.record.op.yields
-                    })
-                };
-                if after.is_some_and(|after| ended.contains(&after)) && !yields() {
-                    let requests = nodes.iter().filter(|it| pipeline(it) == after);
-                    return Err(format!(
-                        "another client ran before {} in the pipeline {:?}",
-                        nodes[two[1]].name(),
-                        requests.map(Node::name).collect::<Vec<_>>()
-                    ));
-                }
-            }
-        }
         Ok(())
     }
 

@@ -47,9 +47,12 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// The `snapshot-memory-limit`. It is never reached by itself, because the writer runs only after the scans.
+    pub const SNAPSHOT_MEMORY_LIMIT: u64 = 1 << 30;
+
     pub fn start(seed: u64, mut config: Config, quantum: u64, has_replica: bool) -> Self {
         (config.save, config.auto_aof_rewrite_percentage) = (Vec::new(), 0);
-        config.snapshot_memory_limit = 1 << 30; // the writer runs only after the scans
+        config.snapshot_memory_limit = Self::SNAPSHOT_MEMORY_LIMIT;
         config.activedefrag = false; // the heap of the test process is not part of the seed
         let (shards, config) = (config.shards as usize, Arc::new(config));
         let (count, users) = (

@@ -162,7 +162,7 @@ impl Op {
     }
 
     /// These requests, one after the other.
-    fn lines(lines: &[&str], meaning: Meaning) -> Self {
+    pub fn lines(lines: &[&str], meaning: Meaning) -> Self {
         let ops = || lines.iter().map(|line| Op::line(line));
         Op {
             requests: ops().flat_map(|op| op.requests).collect(),
@@ -171,7 +171,7 @@ impl Op {
         }
     }
 
-    fn with(self, meaning: Meaning) -> Self {
+    pub fn with(self, meaning: Meaning) -> Self {
         Op { meaning, ..self }
     }
 
@@ -211,6 +211,8 @@ pub(super) struct Workload {
     pub generators: Vec<Generator>,
     /// The most generators whose operations are in one pipeline.
     pub depth_max: usize,
+    /// AOF rewrites are frequent, and their memory is often full.
+    pub has_slow_disk: bool,
     has_trackers: bool,
     /// The channels of the subscribers.
     channels: Vec<&'static str>,
@@ -285,6 +287,7 @@ impl Workload {
         Workload {
             generators,
             depth_max: usize::MAX,
+            has_slow_disk: false,
             has_trackers: one_in(random, 2),
             channels,
             changes_subscriptions: false,
