@@ -64,6 +64,7 @@ impl Merge {
         } else if self.stage.is_skipping() {
             self.stage.drain_step();
         } else {
+            self.stage.find_highest_score();
             self.total = self.stage.total().unwrap_or(self.total);
             let next = Stage::of_segment(self.stage.plan.clone(), self.stage.segment + 1);
             let stage = std::mem::replace(&mut self.stage, next);

@@ -230,6 +230,19 @@ impl Stage {
         Ok(false)
     }
 
+    /// Takes the highest score from the rows that are left after the merge of a KNN query. Each shard has also seen candidates that
+    /// are not among the nearest of all shards, and so are no matches.
+    pub(super) fn find_highest_score(&mut self) {
+        if let Some(column) = self.plan.normalized
+            && self.segment == 0
+            && self.plan.matches_max != usize::MAX
+        {
+            let rows = self.collected.rows.values();
+            let scores = rows.filter_map(|values| values[column].to_number());
+            self.collected.score_max = scores.fold(0.0, f64::max);
+        }
+    }
+
     /// The total that the reply reports, if this segment determines it. Limits do not change it.
     pub(super) fn total(&self) -> Option<usize> {
         let segment = &self.plan.segments[self.segment];
