@@ -1,7 +1,7 @@
 """Details of results on which applications that come from Redis rely."""
 
 import pytest
-from search_kit import CREATE, error, fill, found, info, run
+from search_kit import CREATE, error, fill, found, info, run, vector
 
 
 def last_values(reply):
@@ -117,3 +117,47 @@ def test_withscores_does_not_change_the_order(client, text):
 def test_one_word_is_not_close_to_itself(client):
     run(client, "FT.CREATE idx SCHEMA t TEXT", "HSET 1 t 'very good'", "HSET 2 t 'very very good'")
     assert run(client, "FT.SEARCH idx 'very very' SLOP 0 NOCONTENT") == [1, b"2"]
+
+
+@pytest.mark.shards(1, 4)
+def test_normalized_scores_count_only_the_nearest_documents(client):
+    """The farther a document is, the higher is its score."""
+    run(client, "FT.CREATE idx SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2")
+    for number in range(40):
+        client.must("HSET", f"d:{number}", "t", "red " * (number + 1) + "blue " * (40 - number), "v", vector(number))
+    query = ("idx", "(red)=>[KNN 3 @v $near]", "PARAMS", 2, "near", vector(0), "DIALECT", 2, "SCORER", "BM25STD.NORM")
+    searched = [float(score) for score in client.must("FT.SEARCH", *query, "NOCONTENT", "WITHSCORES")[2::2]]
+    rows = client.must("FT.AGGREGATE", *query, "ADDSCORES", "SORTBY", 2, "@__score", "DESC")[1:]
+    assert [float(row[row.index(b"__score") + 1]) for row in rows] == pytest.approx(searched)
+    assert searched[0] == 1
+
+
+@pytest.mark.shards(1, 4)
+@pytest.mark.parametrize("language", ["LANGUAGE chinese", "LANGUAGE_FIELD language"])
+def test_traditional_and_simplified_chinese_match_each_other(client, language):
+    run(client, f"FT.CREATE idx {language} STOPWORDS 1 這個 SCHEMA t TEXT g TAG", "FT.SYNUPDATE idx 1 電腦 计算机")
+    texts = {"simplified": "这个经济发展需要时间，看着电脑", "traditional": "這個經濟發展需要時間，看著電腦"}
+    for name, text in texts.items():
+        client.must("HSET", name, "t", text, "g", text[2:4], "language", "chinese")
+
+    def search(query, *options):
+        return client.must("FT.SEARCH", "idx", query, "LANGUAGE", "chinese", "DIALECT", 2, *options)
+
+    for query in ("经济 經濟 經济 经* 經* *濟 *间* w'經?' w'经?' %經齊% 經濟發* \"经济发展\" \"經濟發展\" \"这个经济\" \"這個經濟\" "
+                  "看着 看著 计算机 計算機 电脑").split():
+        assert search(query, "NOCONTENT")[0] == 2, query
+        assert search(f"-({query})", "NOCONTENT")[0] == 0, query
+    for word in ("时间", "時間"):
+        assert search("$word", "NOCONTENT", "PARAMS", 2, "word", word)[0] == 2
+        reply = search(word, "RETURN", 1, "t", "HIGHLIGHT", "TAGS", "[", "]")
+        assert [fields[1].decode() for fields in reply[2::2]] == ["这个经济发展需要[时间]，看着电脑", "這個經濟發展需要[時間]，看著電腦"]
+    assert search("这个", "NOCONTENT") == search("這個", "NOCONTENT") == [0]
+    assert found(client, "經濟") == list(texts), "the query has the language of the index"
+    assert found(client, "@g:{經濟}") == ["traditional"]
+    assert "電腦".encode() in run(client, "FT.SYNDUMP idx")
+    assert run(client, "FT.DICTADD known 飛機", "FT.SPELLCHECK idx 飛機 TERMS EXCLUDE known") == []
+
+
+def test_an_index_of_another_language_keeps_chinese_characters_apart(client):
+    run(client, "FT.CREATE idx SCHEMA t TEXT", "HSET simplified t 后", "HSET traditional t 後")
+    assert found(client, "後") == ["traditional"]

@@ -19,7 +19,9 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
-use slotwise_search::{FieldMask, Query, VisibleCount, edit_distance, error_texts, fold};
+use slotwise_search::{
+    FieldMask, Query, VisibleCount, edit_distance, error_texts, fold, fold_word,
+};
 use slotwise_shard::{Shard, Shards};
 
 const TERMS_MAX: usize = 256;
@@ -223,9 +225,15 @@ impl Check {
         terms
             .iter()
             .try_for_each(|(term, _)| limited(term).map(drop))?;
+        let lower_case = fold(args.get(2));
+        let folded = fold_word(args.get(2), &definition.schema);
         let mut seen = BTreeSet::new();
         terms.retain(|(term, _)| {
-            seen.insert(term.clone()) && !excluded.iter().any(|it| it.contains(&term[..]))
+            // A dictionary may have a Chinese word as the query spells it, and not as the index does.
+            let spelled = memchr::memmem::find(&folded, term)
+                .map_or(&term[..], |at| &lower_case[at..at + term.len()]);
+            let is_in = |words: &Dictionary| words.contains(&term[..]) || words.contains(spelled);
+            seen.insert(term.clone()) && !excluded.iter().any(is_in)
         });
         definition.usage.add_dialect(options.query.dialect);
         Ok(Check {
@@ -374,10 +382,10 @@ fn correct(check: Check, documents: usize) -> Phase {
         recounted: Default::default(),
     };
     let Check {
+        definition,
         terms,
         distance,
         included,
-        ..
     } = check;
     Phase::scatter(
         move || task.clone(),
@@ -389,8 +397,10 @@ fn correct(check: Check, documents: usize) -> Phase {
                     .enumerate()
                     .flat_map(move |(number, (term, _))| {
                         let words = included.clone().into_iter().flat_map(words);
+                        let schema = definition.schema.clone();
                         words.map(move |word| {
-                            edit_distance(&term, &fold(&word), distance).map(|_| (number, word, 0))
+                            edit_distance(&term, &fold_word(&word, &schema), distance)
+                                .map(|_| (number, word, 0))
                         })
                     });
             if reply.is_resp3() {

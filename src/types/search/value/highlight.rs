@@ -137,7 +137,7 @@ impl Query {
         };
         let mut known: HashMap<Vec<u8>, Option<usize>> = HashMap::new();
         let (mut tokenizer, mut words) = (
-            Tokenizer::new(text, self.language, &self.schema.synonyms),
+            Tokenizer::new(text, self.language, &self.schema),
             Vec::new(),
         );
         while let Some((word, bytes)) = tokenizer.next_word() {

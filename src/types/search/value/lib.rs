@@ -67,7 +67,7 @@ pub use index::{Index, IndexInfo, Revision, VisibleCount};
 use query::Knn;
 pub use query::{Filter, Query, QueryOptions, Scorer, TagScoring};
 use schema::{Language, Schema};
-pub use text::{MinLengths, edit_distance, fold};
+pub use text::{MinLengths, edit_distance, fold, fold_word};
 
 #[cfg(test)]
 slotwise_foundation::prepare_unit_tests!();

@@ -302,6 +302,12 @@ impl Schema {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
+    /// Whether its documents can be in Chinese. Such an index makes traditional and simplified characters equal in all documents and
+    /// queries, because a query can have another language than the documents that it finds.
+    pub fn may_have_chinese(&self) -> bool {
+        self.language_field.is_some() || self.language.is_chinese()
+    }
+
     /// Adds `term` to a synonym group (FT.SYNUPDATE).
     pub fn add_synonym(&mut self, group: &[u8], term: &[u8]) {
         let term = super::fold(term);

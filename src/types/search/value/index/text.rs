@@ -120,6 +120,7 @@ impl TextIndex {
         self.weights = schema.fields.iter().filter_map(weight).collect();
         let stem_weight = |weight: &f64| (weight / STEM_WEIGHT_DIVISOR).floor().max(1.0);
         self.stem_weights = self.weights.iter().map(stem_weight).collect();
+        self.stop_words = StopWords::new(schema);
         self.generation += 1;
     }
 
@@ -168,7 +169,7 @@ impl TextIndex {
             tokens.push(self.dictionary.intern(b""));
         }
         let (mut tokenizer, mut batch, mut words) = (
-            Tokenizer::new(value, language, &schema.synonyms),
+            Tokenizer::new(value, language, schema),
             SmallVec::<Name, BATCH>::new(),
             0,
         );

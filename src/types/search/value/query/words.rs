@@ -6,7 +6,7 @@ use super::{
 };
 use crate::index::text::FieldMask;
 use crate::text::{LiteralPhrase, Pattern, Tokenizer, unescape, word_end};
-use crate::{Error, fold};
+use crate::{Error, fold, fold_word};
 
 const FUZZY_DISTANCE_MAX: usize = 3;
 
@@ -136,7 +136,7 @@ impl Parser<'_> {
     }
 
     fn has_no_separators(&self, text: &[u8]) -> bool {
-        let mut tokenizer = Tokenizer::new(text, self.language(), &self.schema.synonyms);
+        let mut tokenizer = Tokenizer::new(text, self.language(), self.schema);
         let mut end = 0;
         while let Some((_, place)) = tokenizer.next_word()
             && place.start == end
@@ -171,7 +171,7 @@ impl Parser<'_> {
     /// Tokenizes like a document. Several words must be adjacent, and text without words matches nothing.
     fn phrase(&mut self, text: &[u8], verbatim: bool) -> Parsed {
         let schema = self.schema;
-        let mut tokenizer = Tokenizer::new(text, self.language(), &schema.synonyms);
+        let mut tokenizer = Tokenizer::new(text, self.language(), schema);
         let mut words = Vec::new();
         let mut has_stop_words = false;
         // With NOSTOPWORDS a stop word is a term that no document has, so its negation would exclude nothing.
@@ -254,8 +254,12 @@ impl Parser<'_> {
 
     pub fn literal_phrase(&self, text: &[u8]) -> Box<LiteralPhrase> {
         let fields = self.searched_fields();
-        let synonyms = &self.schema.synonyms;
-        Box::new(LiteralPhrase::new(text, fields, self.language(), synonyms))
+        Box::new(LiteralPhrase::new(
+            text,
+            fields,
+            self.language(),
+            self.schema,
+        ))
     }
 
     fn word(&self, pattern: Pattern, text: &[u8], verbatim: bool) -> Node {
@@ -263,7 +267,7 @@ impl Parser<'_> {
             tag_field: None,
             fields: self.searched_fields(),
             pattern,
-            text: fold(text),
+            text: fold_word(text, self.schema),
             is_negated: self.is_negated,
         });
         Node::leaf(Kind::Word {

@@ -41,7 +41,10 @@ pub struct StopWords(hashbrown::HashSet<Vec<u8>>);
 impl StopWords {
     pub fn new(schema: &Schema) -> StopWords {
         StopWords(match &schema.stop_words {
-            Some(words) => words.iter().map(|word| super::fold(word)).collect(),
+            Some(words) => words
+                .iter()
+                .map(|word| super::fold_word(word, schema))
+                .collect(),
             None => DEFAULT_STOP_WORDS
                 .iter()
                 .map(|word| word.as_bytes().to_vec())
@@ -114,9 +117,14 @@ pub fn sound(word: &[u8]) -> Option<Vec<u8>> {
 
 /// The terms of a word's synonym groups.
 pub fn synonyms<'a>(word: &[u8], schema: &'a Schema) -> impl Iterator<Item = Vec<u8>> + use<'a> {
-    schema
-        .synonyms
-        .groups(word)
+    let groups = schema.synonyms.groups(word);
+    let traditional = match schema.synonyms.traditional_groups(word) {
+        found @ [_, ..] if schema.may_have_chinese() => found,
+        _ => &[],
+    };
+    let further = traditional.iter().filter(|group| !groups.contains(group));
+    groups
         .iter()
+        .chain(further)
         .map(|group| Derived::Synonym.term(group))
 }

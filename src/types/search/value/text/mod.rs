@@ -1,6 +1,7 @@
 //! Text analysis, shared by indexing, queries and highlighting.
 //!
 //! - `tokenizer.rs`: words, escapes and case folding
+//! - `chinese.rs`: makes traditional and simplified characters equal
 //! - `analyzer.rs`: stop words, and the terms derived from a word
 //! - `stemmer.rs`: the stemmer of each language
 //! - `synonyms.rs`: synonym groups
@@ -9,6 +10,7 @@
 //! - `levenshtein.rs`: the automaton for fuzzy words
 
 mod analyzer;
+mod chinese;
 mod levenshtein;
 mod pattern;
 mod phrase;
@@ -23,5 +25,5 @@ pub(super) use pattern::{Matcher, Pattern, Verdict};
 pub(super) use phrase::LiteralPhrase;
 pub(super) use stemmer::stem;
 pub use synonyms::Synonyms;
-pub use tokenizer::fold;
 pub(super) use tokenizer::{Tokenizer, is_word_byte, starts_word, unescape, word_end};
+pub use tokenizer::{fold, fold_word};

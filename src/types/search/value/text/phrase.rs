@@ -2,7 +2,7 @@
 //!
 //! The phrase and the text are both written as their words with a separator around each, which makes the test a substring search.
 
-use super::{Synonyms, Tokenizer, fold, is_word_byte};
+use super::{Tokenizer, fold_word, is_word_byte};
 use crate::index::text::{FieldMask, each_value};
 use crate::{Document, Language, Schema};
 
@@ -21,8 +21,8 @@ pub struct LiteralPhrase {
 }
 
 impl LiteralPhrase {
-    pub fn new(text: &[u8], fields: FieldMask, language: Language, synonyms: &Synonyms) -> Self {
-        let words = separated_words(text, language, synonyms);
+    pub fn new(text: &[u8], fields: FieldMask, language: Language, schema: &Schema) -> Self {
+        let words = separated_words(text, language, schema);
         LiteralPhrase { fields, words }
     }
 
@@ -43,7 +43,7 @@ impl LiteralPhrase {
         let mut cost = 0;
         each_value(schema, document, &mut |number, _, value| {
             if !is_found && self.fields >> number & 1 == 1 {
-                let words = separated_words(value, language, &schema.synonyms);
+                let words = separated_words(value, language, schema);
                 // Preparing the search takes time in proportion to the phrase, which may be far longer than the value.
                 is_found = words.len() >= self.words.len()
                     && memchr::memmem::find(&words, &self.words).is_some();
@@ -60,18 +60,18 @@ impl LiteralPhrase {
     }
 }
 
-fn separated_words(text: &[u8], language: Language, synonyms: &Synonyms) -> Vec<u8> {
+fn separated_words(text: &[u8], language: Language, schema: &Schema) -> Vec<u8> {
     if language.is_chinese() || text.contains(&b'\\') {
-        separated_tokens(text, language, synonyms)
+        separated_tokens(text, language, schema)
     } else {
-        separated_plain_words(text)
+        separated_plain_words(text, schema)
     }
 }
 
 /// For text in which each byte alone tells whether it belongs to a word. Without a branch for each word, this is several times
 /// faster than the tokenizer.
-fn separated_plain_words(text: &[u8]) -> Vec<u8> {
-    let mut marked = fold(text);
+fn separated_plain_words(text: &[u8], schema: &Schema) -> Vec<u8> {
+    let mut marked = fold_word(text, schema);
     for byte in &mut marked {
         *byte = if is_word_byte(*byte) {
             *byte
@@ -93,10 +93,10 @@ fn separated_plain_words(text: &[u8]) -> Vec<u8> {
     words
 }
 
-fn separated_tokens(text: &[u8], language: Language, synonyms: &Synonyms) -> Vec<u8> {
+fn separated_tokens(text: &[u8], language: Language, schema: &Schema) -> Vec<u8> {
     let mut words = Vec::with_capacity(text.len() + 2);
     words.push(SEPARATOR);
-    let mut tokenizer = Tokenizer::new(text, language, synonyms);
+    let mut tokenizer = Tokenizer::new(text, language, schema);
     while let Some((word, _)) = tokenizer.next_word() {
         words.extend_from_slice(word);
         words.push(SEPARATOR);
@@ -124,7 +124,7 @@ mod tests {
                 }
             }
             let [found, expected] = [separated_words, separated_tokens]
-                .map(|split| split(&text, schema.language, &schema.synonyms));
+                .map(|split| split(&text, schema.language, &schema));
             assert_eq!(found, expected, "{text:?}");
         }
     }

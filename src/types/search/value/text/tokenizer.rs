@@ -8,13 +8,11 @@ use std::sync::LazyLock;
 
 use icu_segmenter::{WordSegmenter, WordSegmenterBorrowed};
 
-use super::Synonyms;
-use crate::Language;
+use super::chinese::{CJK_BYTES, cjk_character, simplify, unify_scripts};
+use crate::{Language, Schema};
 
 /// Chinese text is segmented in pieces of at most this many characters, which keeps the time linear.
 const SEGMENTED_CHARACTERS_MAX: usize = 128;
-/// The length of each character that [`cjk_character`] accepts.
-const CJK_BYTES: usize = 3;
 /// The most words of the dictionary that are joined into a synonym.
 const COMPOUND_WORDS_MAX: usize = 8;
 
@@ -31,6 +29,15 @@ pub fn fold(text: &[u8]) -> Vec<u8> {
             folded.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         }
         folded.extend_from_slice(chunk.invalid());
+    }
+    folded
+}
+
+/// Converts a word of a TEXT field to the form that the index has.
+pub fn fold_word(word: &[u8], schema: &Schema) -> Vec<u8> {
+    let mut folded = fold(word);
+    if !folded.is_ascii() && schema.may_have_chinese() {
+        unify_scripts(&mut folded);
     }
     folded
 }
@@ -85,13 +92,13 @@ pub struct Tokenizer<'a> {
     split_ideographs: bool,
     /// The ends of the next Chinese words, in reverse order.
     word_ends: Vec<usize>,
-    /// They extend the dictionary.
-    synonyms: &'a Synonyms,
+    /// Its synonyms extend the dictionary.
+    schema: &'a Schema,
     word: Vec<u8>,
 }
 
 impl<'a> Tokenizer<'a> {
-    pub fn new(text: &'a [u8], language: Language, synonyms: &'a Synonyms) -> Self {
+    pub fn new(text: &'a [u8], language: Language, schema: &'a Schema) -> Self {
         let split_ideographs = language.is_chinese();
         Tokenizer {
             text,
@@ -99,7 +106,7 @@ impl<'a> Tokenizer<'a> {
             run_end: 0,
             split_ideographs,
             word_ends: Vec::new(),
-            synonyms,
+            schema,
             word: Vec::new(),
         }
     }
@@ -112,7 +119,7 @@ impl<'a> Tokenizer<'a> {
             self.word.clear();
             self.word.extend(raw.iter().map(u8::to_ascii_lowercase));
         } else {
-            self.word = fold(&unescape(raw));
+            self.word = fold_word(&unescape(raw), self.schema);
         }
         Some((&self.word, range))
     }
@@ -142,44 +149,44 @@ impl<'a> Tokenizer<'a> {
                 self.word_ends
                     .extend(chinese_word_ends(run).iter().rev().map(|end| start + end));
             }
-            let nearest = self.word_ends.len().saturating_sub(COMPOUND_WORDS_MAX);
-            let synonym = (nearest..self.word_ends.len()).find(|&at| {
-                !self
-                    .synonyms
-                    .groups(&self.text[start..self.word_ends[at]])
-                    .is_empty()
-            });
-            if let Some(at) = synonym {
+            if let Some(at) = self.longest_synonym(start) {
                 self.word_ends.truncate(at + 1);
             }
             self.at = self.word_ends.pop().expect("a letter begins a word");
             return Some(start..self.at);
         }
     }
+
+    /// The index into `word_ends` at which the longest synonym ends that begins at `start`.
+    fn longest_synonym(&self, start: usize) -> Option<usize> {
+        if self.schema.synonyms.is_empty() {
+            return None;
+        }
+        let nearest = self.word_ends.len().saturating_sub(COMPOUND_WORDS_MAX);
+        let mut longest = self.text[start..self.word_ends[nearest]].to_vec();
+        if self.schema.may_have_chinese() {
+            unify_scripts(&mut longest);
+        }
+        (nearest..self.word_ends.len()).find(|&at| {
+            let word = &longest[..self.word_ends[at] - start];
+            super::synonyms(word, self.schema).next().is_some()
+        })
+    }
 }
 
-/// The ends of one or more words at the start of `text`, which must be a CJK letter.
+/// The ends of one or more words at the start of `text`, which must be a CJK letter. They are the same in both scripts.
 fn chinese_word_ends(text: &[u8]) -> Vec<usize> {
     static SEGMENTER: LazyLock<WordSegmenterBorrowed<'static>> =
         LazyLock::new(|| WordSegmenter::new_dictionary(Default::default()));
-    let letters: String = text
+    let letters = text
         .chunks(CJK_BYTES)
         .map_while(|bytes| cjk_character(bytes).filter(|it| it.is_alphanumeric()))
-        .take(SEGMENTED_CHARACTERS_MAX)
-        .collect();
+        .take(SEGMENTED_CHARACTERS_MAX);
+    let letters = simplify(letters);
     let mut ends: Vec<usize> = SEGMENTER.segment_str(&letters).skip(1).collect();
     if letters.len() == SEGMENTED_CHARACTERS_MAX * CJK_BYTES {
         // The last words may continue beyond this piece.
         ends.truncate(ends.len().div_ceil(2));
     }
     ends
-}
-
-/// The CJK or full-width character at the start of `text`.
-fn cjk_character(text: &[u8]) -> Option<char> {
-    let character = str::from_utf8(text.get(..CJK_BYTES)?)
-        .ok()?
-        .chars()
-        .next()?;
-    matches!(character, '\u{3000}'..='\u{9fff}' | '\u{f900}'..='\u{ffef}').then_some(character)
 }
