@@ -20,6 +20,8 @@ pub struct Request {
     pub is_migrate: bool,
     /// RESTORE-ASKING, which MIGRATE sends.
     pub is_restore: bool,
+    /// It may write to the other ends of its keys' compaction rules.
+    pub follows_rules: bool,
     /// The connection has just sent ASKING, or the command implies it (RESTORE-ASKING).
     pub is_asking: bool,
     /// The connection has sent READONLY.
@@ -55,6 +57,8 @@ pub struct Presence {
     pub present: usize,
     /// Keys that are not.
     pub missing: usize,
+    /// The request needs a compaction rule whose other end is on the other node.
+    pub has_split_rule: bool,
 }
 
 impl Placed {
@@ -145,8 +149,9 @@ pub fn decide(
                 _ => Err(ErrorReply::TRY_AGAIN),
             };
         }
+        Motion::Migrating if presence.has_split_rule => return Err(ErrorReply::TRY_AGAIN),
         Motion::Importing if request.is_asking => {
-            return match placed.is_multiple && presence.missing > 0 {
+            return match placed.is_multiple && presence.missing > 0 || presence.has_split_rule {
                 true => Err(ErrorReply::TRY_AGAIN),
                 false => Ok(()),
             };
@@ -263,6 +268,7 @@ mod tests {
         let presence = Presence {
             present: presence.0,
             missing: presence.1,
+            has_split_rule: false,
         };
         match decide(map, &placed, &request, presence) {
             Ok(()) => "served".to_owned(),
@@ -275,6 +281,7 @@ mod tests {
         is_pubsubshard: false,
         is_migrate: false,
         is_restore: false,
+        follows_rules: false,
         is_asking: false,
         is_readonly: false,
         transport: Transport {

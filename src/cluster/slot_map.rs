@@ -301,7 +301,7 @@ impl SlotMap {
     }
 
     /// The slot, if it is being moved.
-    pub(super) fn open(&self, slot: Slot) -> Option<&OpenSlot> {
+    pub fn open(&self, slot: Slot) -> Option<&OpenSlot> {
         let at = self
             .facts
             .open

@@ -286,6 +286,8 @@ pub struct Origin<'a> {
     pub clock: Slice,
     /// The query runs within FT.PROFILE. Set by that command.
     pub is_profiled: bool,
+    /// Nothing may change between the query's phases, so it holds all shards as within EXEC. Set by the command.
+    pub needs_all_shards: bool,
     caller: Caller,
     coverage: Option<Coverage>,
     /// Whether the query involves other nodes.
@@ -305,6 +307,7 @@ impl<'a> Origin<'a> {
             cursor: None,
             clock: *slice,
             is_profiled: false,
+            needs_all_shards: false,
             caller,
             coverage: None,
             reach: if slice.can_yield() {
@@ -545,6 +548,8 @@ pub struct Query {
     pub cursor: Option<Arc<CursorAccount>>,
     /// Other nodes contribute to it.
     pub is_distributed: bool,
+    /// See [`Origin::needs_all_shards`].
+    pub needs_all_shards: bool,
     /// Its only job yields the query that replaces it.
     is_restarting: bool,
     then: Option<Merge>,
@@ -588,6 +593,7 @@ impl Query {
         let mut origin = Origin::new(shard, reader, caller, &clock);
         let mut outcome = begin(&mut origin, args, &mut Reply::new(&mut out, caller.resp3));
         let (coverage, cursor) = (origin.coverage, origin.cursor.take());
+        let needs_all_shards = origin.needs_all_shards;
         let is_distributed = origin.reach == Reach::Coordinator;
         if is_distributed {
             outcome = outcome.map(|phase| distribute(phase, origin, args));
@@ -597,6 +603,7 @@ impl Query {
             phase: 0,
             cursor,
             is_distributed,
+            needs_all_shards,
             is_restarting: false,
             then: None,
             out,

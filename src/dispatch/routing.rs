@@ -24,6 +24,7 @@ pub fn request_of(flags: Flags, caller: &Caller, is_write: bool) -> Request {
         is_pubsubshard: flags.has(Flags::SHARDED),
         is_migrate: flags.has(Flags::MOVES_KEYS),
         is_restore: flags.has(Flags::ASKING),
+        follows_rules: false,
         is_asking: caller.asking || flags.has(Flags::ASKING),
         is_readonly: caller.readonly,
         transport: caller.into(),
@@ -41,12 +42,13 @@ pub fn keys_of<'a>(command: &Registered, args: &Args<'a>, keys: &mut Keys<'a>) {
 }
 
 /// How many of the keys exist. One that was deleted during its MIGRATE counts until the target has deleted it too.
-pub fn presence(shard: &Shard, keys: &[&[u8]]) -> Presence {
+pub fn presence(shard: &Shard, keys: &[&[u8]], request: &Request) -> Presence {
     let is_here = |key| shard.has_key(key) || shard.claimed.contains(key) || shard.has_intent(key);
     let present = keys.iter().filter(|key| is_here(key)).count();
     Presence {
         present,
         missing: keys.len() - present,
+        has_split_rule: request.follows_rules && keys.iter().any(|key| shard.has_split_rule(key)),
     }
 }
 
@@ -59,7 +61,7 @@ pub fn route_on(shard: &Shard, keys: &[&[u8]], request: &Request) -> Result<(), 
         return Ok(());
     };
     let there = match placed.needs_presence(request) {
-        true => presence(shard, keys),
+        true => presence(shard, keys, request),
         false => Presence::default(),
     };
     route::decide(map, &placed, request, there)
@@ -109,6 +111,7 @@ pub fn routing_of<'a>(
 ) -> (Keys<'a>, Request) {
     let (mut keys, mut is_write, mut flags) = (Keys::new(), false, Flags::NONE);
     let mut has_data_keys = false;
+    let mut follows_rules = false;
     for (command, args) in commands {
         let before = keys.len();
         keys_of(command, &args, &mut keys);
@@ -117,10 +120,13 @@ pub fn routing_of<'a>(
             Run::Script { .. } => scripts.is_writing_script(command, &args),
             _ => command.spec.flags.has(Flags::WRITE),
         };
+        // A script is refused before it starts, because an error within it would not undo its earlier writes.
+        follows_rules |= command.follows_links && !command.spec.flags.has(Flags::READONLY);
         flags = flags.and(command.spec.flags);
     }
     let mut request = request_of(flags, caller, is_write);
     request.is_pubsubshard &= !has_data_keys;
+    request.follows_rules = follows_rules;
     (keys, request)
 }
 

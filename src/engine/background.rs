@@ -315,13 +315,18 @@ impl Core {
     }
 }
 
-/// Enforces `tracking-table-max-keys`. If this shard cannot, wakes the core whose shard tracks the most keys.
+/// Invalidates the tracked keys of departed slots, and enforces `tracking-table-max-keys`. If this shard cannot enforce it, wakes the
+/// core whose shard tracks the most keys.
 fn limit_tracking(cx: &mut Context) {
     let Some(shard) = &mut cx.shard else {
         return;
     };
     if !shard.pushes.has_trackers() {
         return;
+    }
+    if shard.pushes.tracking.is_sweeping() {
+        shard.invalidate_departed_keys();
+        cx.cron.bring_forward(cx.clock.steady_ms());
     }
     shard.limit_tracking(TRACKING_EVICTION_BATCH);
     if shard

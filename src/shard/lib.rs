@@ -37,6 +37,7 @@
 //! - `lazy_free.rs`: the queue of removed values
 //! - `subkeys.rs`: changes of hash fields and their notifications
 //! - `migrating.rs`: keys that MIGRATE may have copied to another node
+//! - `moved_series.rs`: compaction rules whose ends are on two nodes
 //! - `residents.rs`: the large values that cannot move to the disk tier, for eviction
 //! - `saving.rs`: snapshots of all shards
 //! - `search/`: its search indexes
@@ -71,6 +72,7 @@ mod load;
 pub mod maintenance;
 pub mod mesh;
 mod migrating;
+mod moved_series;
 pub mod observe;
 pub mod pubsub;
 pub mod replication;

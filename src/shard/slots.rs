@@ -1,8 +1,10 @@
 //! The keys of one hash slot, for a cluster: counts, lists and deletes them.
 
-use slotwise_cluster::SlotSet;
+use std::sync::Arc;
+
 use slotwise_cluster::migration::transfer::Transfer;
-use slotwise_foundation::base::slot::Slot;
+use slotwise_cluster::{SlotMap, SlotSet};
+use slotwise_foundation::base::slot::{Slot, key_slot};
 use slotwise_foundation::resp::request::Key;
 use slotwise_store::effect::Effects;
 use slotwise_store::keyspace::{KeyEntry, Keyspace};
@@ -41,6 +43,36 @@ impl Shard {
         self.keyspace = keyspace;
         self.rebuild_indexes();
         self.hide_copies();
+    }
+
+    /// Takes a new slot map, and returns the previous one.
+    pub fn set_slot_map(&mut self, map: &Arc<SlotMap>) -> Option<Arc<SlotMap>> {
+        let old = self.slot_map.replace(map.clone())?;
+        if !Arc::ptr_eq(&old, map) {
+            self.moved_series.follow(&old, map);
+            let mut open = map.facts().open.iter().map(|open| open.slot);
+            let begins_to_leave =
+                |slot| self.has_slot(slot) && map.is_migrating(slot) && !old.is_migrating(slot);
+            if map.drops_channels_of(&old) || open.any(begins_to_leave) {
+                self.pushes.tracking.begin_sweep();
+            }
+        }
+        Some(old)
+    }
+
+    /// Continues to invalidate the tracked keys of slots that have left this node or are leaving it. Another node can now create a
+    /// key that a client has found missing here, and no deletion here would tell the client.
+    pub fn invalidate_departed_keys(&mut self) {
+        let Some(map) = &self.slot_map else {
+            return;
+        };
+        let has_departed = |key: &[u8]| {
+            let slot = key_slot(key);
+            !map.has_channels(slot) || map.is_migrating(slot)
+        };
+        for (key, readers) in self.pushes.tracking.continue_sweep(has_departed) {
+            self.pushes.invalidate(&key, readers);
+        }
     }
 
     /// Hides the slots whose keys are only copies, according to the slot map.
@@ -167,10 +199,7 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use slotwise_foundation::base::slot::key_slot;
     use slotwise_foundation::config::Config;
     use slotwise_foundation::structures::entry::NewValue;
 

@@ -31,6 +31,7 @@ use super::key_size::MeanKeySize;
 use super::lazy_free::{Freeing, Garbage, LargeValues, LazyFreeQueue};
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
 use super::migrating::MigrationFence;
+use super::moved_series::MovedSeries;
 use super::search::{Indexes, LocalIndex};
 use super::transfers::Transfers;
 use super::upkeep::Upkeep;
@@ -130,6 +131,8 @@ pub struct Shard {
     pub claimed: hashbrown::HashSet<Box<[u8]>>,
     /// Orders the requests of repeated MIGRATEs in lossless mode.
     pub migration_fence: MigrationFence,
+    /// The linked time series that have left or arrived in the open slots.
+    pub(super) moved_series: MovedSeries,
     /// Keys that blocked clients wait for.
     pub blocked: Blocked,
     /// The sequence number of the last split transaction that its AOF depends on, until that is known to be committed
@@ -409,6 +412,7 @@ impl Shard {
             is_replica: false,
             local_expiries: HashSet::new(),
             slot_map: None,
+            moved_series: MovedSeries::default(),
             transfers: Transfers::default(),
             slot_costs: None,
             load_meter: None,
@@ -472,6 +476,11 @@ impl Shard {
     pub fn remember_read(&mut self, client: u64, key: &[u8]) {
         self.pushes.tracking.remember(client, key);
         self.limit_tracking(2);
+    }
+
+    /// Tells tracking clients that any key may have changed. The caller holds all shards, and calls this on each.
+    pub fn invalidate_all_keys(&mut self) {
+        self.pushes.flushed(self.index == 0);
     }
 
     /// Evicts at most `most` tracked keys while the server exceeds `tracking-table-max-keys`. Only shards with more than an equal

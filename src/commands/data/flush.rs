@@ -150,9 +150,8 @@ fn flush(
     };
     let parts: Vec<&[u8]> = args.iter_from(0).collect();
     let catalog = shards.any().keyspace.catalog.clone();
-    shards.any().pushes.flushed(true);
     for shard in shards.iter_mut() {
-        shard.pushes.flushed(false);
+        shard.invalidate_all_keys();
         for db in dbs.clone() {
             shard.touch_watched_keys_of(db);
             let keys = shard.flush_db(db);
@@ -195,6 +194,7 @@ fn swapdb(
     let parts: Vec<&[u8]> = args.iter_from(0).collect();
     for shard in shards.iter_mut() {
         if first != second {
+            shard.invalidate_all_keys();
             // A watched key has changed where it was there before or is there now.
             shard.touch_watched_keys_of(first);
             shard.touch_watched_keys_of(second);

@@ -86,7 +86,7 @@ impl Slots {
     /// Gives a held shard this core's map, which must not be older than its own.
     pub fn share_map(&self, shard: &mut Shard) {
         if let Some(map) = &self.map
-            && let Some(old) = shard.slot_map.replace(map.clone())
+            && let Some(old) = shard.set_slot_map(map)
         {
             note_map_change(&old, map);
         }
@@ -208,6 +208,7 @@ pub fn on_drop_shared_catalog(cx: &mut Context) {
 }
 
 fn flush(shard: &mut Shard) {
+    shard.invalidate_all_keys();
     shard.touch_watched_keys_of(0);
     shard.flush_db(0);
     shard.blocked.signal_db(0);
@@ -261,7 +262,7 @@ pub fn route_by_slot(
     let there = match &cx.shard {
         _ if is_deferred || !placed.needs_presence(&request) => Presence::default(),
         _ if usize::from(placed.slot) % cx.shards != cx.index => return Routing::Proceed,
-        Some(shard) => presence(shard, &keys),
+        Some(shard) => presence(shard, &keys, &request),
         None => return Routing::Wait,
     };
     let Err(error) = route::decide(map, &placed, &request, there) else {

@@ -279,6 +279,7 @@ fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Read
                 shard.touch_watched_keys_of(db);
                 shard.flush_db(db);
             }
+            shard.invalidate_all_keys();
             shard.set_keyspace(keyspace);
         }
         log::info!("Append Only File loaded by DEBUG LOADAOF");

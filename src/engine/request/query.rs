@@ -28,6 +28,7 @@ use crate::clients::monitor::feed_monitors;
 use crate::context::{Context, Held, shard_refs};
 use crate::core::Core;
 use crate::request::suspend::Continuation;
+use crate::transaction::pending::ShardsTask;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
 const SLICES_PER_ROUND: u32 = 64;
@@ -149,9 +150,6 @@ impl Core {
         (command, begin): (&'static Registered, BeginFn),
         args: &Args<'_>,
     ) {
-        if self.cx.has_monitors() {
-            feed_monitors(&mut self.cx, &connection.client, command, args);
-        }
         let mut shard = self
             .cx
             .shard
@@ -166,6 +164,14 @@ impl Core {
         let mut query = self.cx.count_in(&mut memory, || {
             Query::begin(begin, &mut shard, reader, args, slice)
         });
+        if query.needs_all_shards {
+            self.restore_home(shard);
+            let task = ShardsTask::ForClient(command, OwnedArgs::copy_of(args));
+            return self.run_exclusive(connection, self.cx.everyone(), task);
+        }
+        if self.cx.has_monitors() {
+            feed_monitors(&mut self.cx, &connection.client, command, args);
+        }
         // A long turn has had its share, or a pipeline of queries would occupy the core.
         if self.cx.shards == 1 && self.cx.turn_ns() < INLINE_TURN_NS_MAX {
             let slice = slice.with_room(small_bytes_max(&self.cx));

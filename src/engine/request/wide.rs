@@ -38,7 +38,7 @@ impl Core {
             Run::Script { .. } => self.run_script_wide(connection, *planned, command, args),
             _ if command.filtered_for(client).is_some() => {
                 let owners = need_of(cx, command, args, false).owners.to_vec();
-                let task = ShardsTask::Filtered(command, OwnedArgs::copy_of(args));
+                let task = ShardsTask::ForClient(command, OwnedArgs::copy_of(args));
                 self.run_exclusive(connection, owners, task);
             }
             _ if is_shared_change(cx.slots.map(), client, command) => {

@@ -75,7 +75,7 @@ impl Core {
                 _ if transaction.is_split() => is_stuck,
                 Some(Continuation::Insertion(
                     ShardsTask::Plan(..)
-                    | ShardsTask::Filtered(..)
+                    | ShardsTask::ForClient(..)
                     | ShardsTask::Exec(_)
                     | ShardsTask::Watch(..),
                 )) => is_stuck,
@@ -282,7 +282,7 @@ impl Core {
                     .refuse_busy(&mut self.cx, &mut connection, exec.command);
             }
             Some(Continuation::Insertion(
-                ShardsTask::Plan(command, ..) | ShardsTask::Filtered(command, _),
+                ShardsTask::Plan(command, ..) | ShardsTask::ForClient(command, _),
             )) => {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);

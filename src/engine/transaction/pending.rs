@@ -19,8 +19,8 @@ use crate::transaction::multi::Exec;
 pub(crate) enum ShardsTask {
     /// Run a command.
     Plan(&'static Registered, PlanFn, OwnedArgs),
-    /// Run a command that lists key names, for a client that may not see all keys.
-    Filtered(&'static Registered, OwnedArgs),
+    /// Run a command with its client's permissions: a query, or one that lists key names for a client that may not see all keys.
+    ForClient(&'static Registered, OwnedArgs),
     /// Run a queue of commands.
     Exec(Box<Exec>),
     /// Begin to watch.

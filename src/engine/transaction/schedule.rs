@@ -55,7 +55,7 @@ impl Core {
         let is_command = matches!(
             task,
             ShardsTask::Plan(..)
-                | ShardsTask::Filtered(..)
+                | ShardsTask::ForClient(..)
                 | ShardsTask::Exec(_)
                 | ShardsTask::Watch(..)
         );
@@ -333,7 +333,7 @@ impl Core {
         }
         // EXEC makes this check itself.
         if let Plan(command, _, args)
-        | ShardsTask::Filtered(command, args)
+        | ShardsTask::ForClient(command, args)
         | Watch(command, args)
         | Restore(command, args, _) = &step
         {
@@ -347,7 +347,7 @@ impl Core {
             }
         }
         match step {
-            ShardsTask::Plan(command, _, ref args) | ShardsTask::Filtered(command, ref args) => {
+            ShardsTask::Plan(command, _, ref args) | ShardsTask::ForClient(command, ref args) => {
                 let start = connection.output.buffer().len();
                 let args = args.args(connection.client.caller());
                 if is_shown_when_run(&self.cx, command) {

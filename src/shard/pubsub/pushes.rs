@@ -151,7 +151,7 @@ impl PendingPushes {
         }
     }
 
-    /// All keys have gone. The shard with `tell` tells every tracking client; the others only forget.
+    /// Any key may have changed. The shard with `tell` tells every tracking client; the others only forget.
     pub fn flushed(&mut self, tell: bool) {
         self.tracking.clear();
         if tell {

@@ -24,6 +24,8 @@ const DRAWS_MAX: usize = 64;
 /// A shard may leave this fraction of its share of the limit out of the shared counter, and at most `SLACK_MAX` keys.
 const SLACK_DIVISOR: u64 = 256;
 const SLACK_MAX: u64 = 256;
+/// The buckets that one step of a sweep visits.
+const SWEEP_BUCKETS: usize = 4096;
 
 /// Where a client is: its core, and the token of its place there.
 pub type Whereabouts = (u16, u64);
@@ -94,6 +96,8 @@ pub struct Tracking {
     published: u64,
     /// How many more keys than that it may have.
     slack: u64,
+    /// During a sweep over all keys: the next bucket. The sweep starts again whenever the entries move.
+    sweep: Option<usize>,
 }
 
 impl Tracking {
@@ -177,6 +181,9 @@ impl Tracking {
         {
             return;
         }
+        if self.sweep.is_some() && self.table.len() == self.table.capacity() {
+            self.begin_sweep();
+        }
         let same = |entry: &Entry| *entry.key == *key;
         let entry = self
             .table
@@ -200,6 +207,36 @@ impl Tracking {
         };
         self.publish_if_due();
         readers
+    }
+
+    /// Begins a sweep over all remembered keys.
+    pub fn begin_sweep(&mut self) {
+        self.sweep = (!self.table.is_empty()).then_some(0);
+    }
+
+    /// Whether a sweep has keys left.
+    pub fn is_sweeping(&self) -> bool {
+        self.sweep.is_some()
+    }
+
+    /// Forgets the selected ones among the next keys of a sweep, and returns each with the clients that must be told.
+    pub fn continue_sweep(
+        &mut self,
+        is_selected: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(Box<[u8]>, Readers)> {
+        let Some(first) = self.sweep else {
+            return Vec::new();
+        };
+        let end = first + SWEEP_BUCKETS;
+        self.sweep = (end < self.table.num_buckets()).then_some(end);
+        let entries = (first..end).filter_map(|bucket| self.table.get_bucket(bucket));
+        let selected = entries.filter(|entry| is_selected(&entry.key));
+        let keys: Vec<_> = selected.map(|entry| entry.key.clone()).collect();
+        let with_readers = |key: Box<[u8]>| {
+            let readers = self.forget(&key);
+            (key, readers)
+        };
+        keys.into_iter().map(with_readers).collect()
     }
 
     /// Sets this shard's equal share of the limit, if there is one. It decides how exact the shared counter is.
@@ -263,6 +300,7 @@ impl Tracking {
         self.items -= entry.clients.len();
         if is_sparse(self.table.len(), self.table.capacity()) {
             self.table.shrink_to_fit(|entry| hash(&entry.key));
+            self.sweep = self.sweep.and(Some(0));
         }
         let known = entry.clients.iter().filter_map(|id| self.trackers.get(id));
         let readers = known.filter(|tracker| !tracker.bcast);
@@ -307,6 +345,7 @@ impl Tracking {
         self.publish_as(0);
         self.table = HashTable::new();
         self.items = 0;
+        self.sweep = None;
     }
 
     /// How many keys are remembered.

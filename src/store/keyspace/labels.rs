@@ -4,7 +4,6 @@
 //! else. Adding a sample does not touch it. A label and its value are known only by their hash, so queries check each candidate.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use super::db::{KeyEntry, Keyspace};
@@ -34,7 +33,7 @@ pub fn series_in_mut(entry: &mut KeyEntry) -> Option<&mut Series> {
     entry.boxed_mut().and_then(Series::of_mut)
 }
 
-/// See the module documentation. Trees grow without a pause, and let a query resume anywhere.
+/// See the module documentation. Trees grow without a pause.
 #[derive(Default)]
 pub(super) struct LabelIndex {
     postings: BTreeSet<Posting>,
@@ -100,17 +99,11 @@ impl LabelIndex {
     }
 }
 
-/// A position among the series that may match a filter. It stays valid while keys change.
-pub struct Candidates {
-    /// The terms that are left, the current one last.
-    terms: Vec<Term>,
-    after: Option<Posting>,
-}
-
-impl Candidates {
-    /// The series that have a value which the most selective of `matchers` requires. Without matchers, all that have a label.
-    pub fn new(keyspace: &Keyspace, db: usize, matchers: &[Matcher]) -> Self {
-        let counts = &keyspace.dbs[db].counts.labels.counts;
+impl Keyspace {
+    /// The names of the series that have a value which the most selective of `matchers` requires. Without matchers, those of all that
+    /// have a label. A series that has several of the values is listed for each.
+    pub fn candidate_series(&self, db: usize, matchers: &[Matcher]) -> impl Iterator<Item = &[u8]> {
+        let LabelIndex { postings, counts } = &self.dbs[db].counts.labels;
         let terms_of = |matcher: &Matcher| -> Vec<Term> {
             let terms = matcher
                 .values
@@ -118,41 +111,19 @@ impl Candidates {
                 .map(|value| term((&matcher.name, value)));
             terms.filter(|term| counts.contains_key(term)).collect()
         };
-        let choices = matchers
+        let terms = matchers
             .iter()
-            .filter(|it| it.requires_value())
-            .map(terms_of);
-        let terms =
-            choices.min_by_key(|terms| terms.iter().map(|term| counts[term]).sum::<usize>());
-        Candidates {
-            terms: terms.unwrap_or_else(|| counts.keys().copied().collect()),
-            after: None,
-        }
+            .filter(|matcher| matcher.requires_value())
+            .map(terms_of)
+            .min_by_key(|terms| terms.iter().map(|term| counts[term]).sum::<usize>())
+            .unwrap_or_else(|| counts.keys().copied().collect());
+        terms.into_iter().flat_map(|term| {
+            let from_term = postings.range((term, Arc::default())..);
+            let of_term = from_term.take_while(move |(other, _)| *other == term);
+            of_term.map(|(_, name)| &**name)
+        })
     }
 
-    /// The next name. One that has several of the values is returned for each.
-    pub fn next(&mut self, keyspace: &Keyspace, db: usize) -> Option<Arc<[u8]>> {
-        let postings = &keyspace.dbs[db].counts.labels.postings;
-        loop {
-            let term = *self.terms.last()?;
-            let from = self
-                .after
-                .take()
-                .map_or_else(|| Bound::Included((term, Arc::default())), Bound::Excluded);
-            self.after = postings
-                .range((from, Bound::Unbounded))
-                .next()
-                .filter(|it| it.0 == term)
-                .cloned();
-            if let Some((_, name)) = &self.after {
-                return Some(name.clone());
-            }
-            self.terms.pop();
-        }
-    }
-}
-
-impl Keyspace {
     /// Replaces the labels of a series that has been looked up for writing.
     pub fn relabel(&mut self, db: usize, key: &Key<'_>, labels: &Labels) {
         let series = self

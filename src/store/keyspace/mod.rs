@@ -47,7 +47,7 @@ pub use db::{Db, FoundKey, Hint, KeyEntry, KeyLookup, Keyspace};
 pub use defrag::DefragPass;
 pub use digest::Digest;
 pub use evict::{Candidate, EvictionScope, Pool, SmallDatabases, Weights};
-pub use labels::{Candidates, series_in, series_in_mut};
+pub use labels::{series_in, series_in_mut};
 pub use slots::SlotTables;
 pub use types::Value;
 pub(crate) use types::{for_each_type, with_type};

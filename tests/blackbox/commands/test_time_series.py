@@ -1,5 +1,7 @@
 """The TS.* commands: replies in both protocols, options, labels, permissions and bad input."""
 
+import itertools
+
 import pytest
 from command_metadata import pairs
 from support import ErrorReply, wait_until
@@ -251,3 +253,37 @@ def test_read_waits_for_samples_a_timeout_or_a_deletion(server, rooms):
             wait_until(lambda: b"blocked_clients:1" in run(rooms, "INFO clients"), 30, "the reader to block")
             run(rooms, *writes)
             assert reader.read()[0].value() == expected
+
+
+@pytest.mark.shards(1, 4)
+def test_queries_by_labels_see_all_or_nothing_of_a_write(server, client):
+    """Each series has several chunks, so a query of its whole range yields. The destinations are on other shards than their sources."""
+    names = [f"s{number}" for number in range(1500)]
+    for name in names:
+        client.pipeline([("TS.CREATE", name, "CHUNK_SIZE", 48, "ENCODING", "UNCOMPRESSED", "LABELS", "kind", "raw"),
+                         ("TS.CREATE", f"{name}:last", "LABELS", "kind", "last"),
+                         ("TS.CREATERULE", name, f"{name}:last", "AGGREGATION", "last", 1_000_000),
+                         ("TS.MADD", *(word for time in range(8) for word in (name, time, time)))])
+    newest_values = {
+        "TS.MGET FILTER kind=raw": lambda entry: entry[2][1],
+        "TS.MGET LATEST FILTER kind=last": lambda entry: entry[2][1],
+        "TS.MRANGE - + AGGREGATION max 1000000 FILTER kind=raw": lambda entry: entry[2][0][1],
+        "TS.MREVRANGE - + LATEST COUNT 1 FILTER kind=last": lambda entry: entry[2][0][1],
+    }
+    times = itertools.count(8)
+    with server.client() as writer:
+        for query, newest_value in newest_values.items():
+            for _ in range(4):
+                writes = [("TS.MADD", *(word for name in names for word in (name, time, time))) for time in itertools.islice(times, 3)]
+                writer.send(*writes[0])
+                client.send(*query.split())
+                writer.pipeline(writes[1:])
+                writer.read()
+                reply = client.read()[0].value()
+                assert len(reply) == len(names) and len({newest_value(entry) for entry in reply}) == 1, query
+        for turn in range(6):
+            relabeling = [("TS.ALTER", name, "LABELS", "turn", turn) for name in names]
+            writer.pipeline([("MULTI",), *relabeling])
+            client.send("TS.QUERYINDEX", f"turn={turn}")
+            writer.must("EXEC")
+            assert len(client.read()[0].value()) in (0, len(names))

@@ -276,6 +276,7 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let clock = shard.clock_of_usage(options.idle_seconds, options.freq);
     let entry = content.with_new(|value| Entry::new(key.bytes, value, clock, expire_at));
     shard.put_entry(db, &key, entry);
+    shard.note_moved_key(&key);
     shard.notify(db, &key, Class::New, "new");
     if shard.effects.wanted() {
         restore_record(shard, args, &options, expire_at);

@@ -29,7 +29,7 @@ use slotwise_shard::held::{Held, shard_for};
 use slotwise_shard::{Class, Shard};
 use slotwise_store::keyspace::cold::ColdEntry;
 use slotwise_store::keyspace::watch::WatchToken;
-use slotwise_store::keyspace::{KeyEntry, Peer, Value};
+use slotwise_store::keyspace::{KeyEntry, Peer, Value, series_in};
 use slotwise_store::persistence::rdb::{self, Dialect, Dumping};
 
 /// Requests are sent in pieces of about this many bytes.
@@ -272,6 +272,9 @@ impl KeyCopy {
             let restore = restore_command(&shard.config);
             let token =
                 Arc::new(WatchToken::strict().postponing_expiry(self.tries >= TRIES_UNLOCKED));
+            if !self.what.copy {
+                shard.drop_ended_links(&key);
+            }
             let Some(entry) = shard.peek(db, &key) else {
                 // A key that has vanished with its slot was not deleted by a client.
                 let has_slot = shard
@@ -409,6 +412,8 @@ impl KeyCopy {
         let may_ask_again = self.dialect == Dialect::Redis;
         // DEL cannot be fenced. With an intent, the deletion waits until the target has memory.
         let may_use_del = !self.is_target_full && self.source.is_none();
+        let broken = self.sent.iter().filter(|(_, token)| token.is_broken());
+        let changed: HashSet<Box<[u8]>> = broken.map(|(name, _)| name.clone()).collect();
         for (name, token) in std::mem::take(&mut self.sent) {
             let key = Key::new(&name);
             let Some(shard) = shard_for(held, key.bytes) else {
@@ -449,7 +454,7 @@ impl KeyCopy {
                     first_error.get_or_insert_with(|| explained(line, value));
                 }
                 Some(_) if refusal.is_some() || self.what.copy || self.is_demoted(shard) => {}
-                Some(_) if token.is_broken() => {
+                Some(_) if token.is_broken() || compacts_into(shard, db, &key, &changed) => {
                     self.claimed.insert(name.clone(), true);
                     self.what.keys.push_back(name);
                 }
@@ -457,6 +462,7 @@ impl KeyCopy {
                     self.claimed.remove(&name);
                     shard.release_claim(&name);
                     shard.set_intent(&name, false);
+                    shard.note_moved_key(&key);
                     if shard.delete(db, &key) {
                         shard.changed(db, &key, Class::Generic, "del");
                         shard.effects.count(1);
@@ -493,6 +499,14 @@ impl KeyCopy {
     fn lines_before(&self) -> usize {
         1 + usize::from(!self.what.auth.is_empty())
     }
+}
+
+/// Whether a key is the source of a compaction rule for one of the `changed` keys. It must not move before these have been sent again,
+/// or the other server would write buckets to copies that are about to be replaced.
+fn compacts_into(shard: &Shard, db: usize, key: &Key<'_>, changed: &HashSet<Box<[u8]>>) -> bool {
+    let series = shard.keyspace.find(db, key).and_then(series_in);
+    let mut rules = series.into_iter().flat_map(|series| series.rules());
+    rules.any(|rule| changed.contains(rule.destination.target()))
 }
 
 /// The target's error, with its likely cause if it could not decode a module type.

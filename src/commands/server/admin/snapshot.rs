@@ -254,6 +254,9 @@ pub fn prepare_reload(
     if saves && !saving::save_now(shards) {
         return Err(ErrorReply::FAILED);
     }
+    shards
+        .iter_mut()
+        .for_each(|shard| shard.invalidate_all_keys());
     if flushes {
         for shard in shards.iter_mut() {
             for db in 0..shard.keyspace.databases() {

@@ -117,8 +117,8 @@ fn check_route(shard: &Shard, args: &Args<'_>) -> Result<Arc<SlotMap>, ErrorRepl
             &placed,
             &request,
             Presence {
-                present: 0,
                 missing: 1,
+                ..Presence::default()
             },
         )?;
     }

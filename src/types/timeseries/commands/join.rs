@@ -115,13 +115,11 @@ pub(super) fn nrange(
     let (mut query, mut columns) = (request.range, Vec::new());
     let empty_budget = EMPTY_BUCKETS_MAX / lists.len();
     for (at, aggregators) in (2..).zip(lists) {
-        let (key, latest) = (
-            args.key(at),
-            request
-                .wants_latest
-                .then(|| latest(shards, args, at))
-                .flatten(),
-        );
+        let key = args.key(at);
+        let latest = match request.wants_latest {
+            true => latest(shards, args, at)?,
+            false => None,
+        };
         let series = required(shards.of(&key).read(&args.caller, &key))?;
         let mut scan = Scan::new(series, latest, with_aggregators(&mut query, &aggregators));
         scan.empty_budget = empty_budget;

@@ -20,20 +20,30 @@ pub(super) fn open_bucket(
     db: usize,
     source: &Key<'_>,
     destination: &[u8],
-) -> Option<Sample> {
-    series_in(shard.visible(db, source)?)?
-        .rule_for(destination)?
-        .latest()
+) -> Result<Option<Sample>, ErrorReply> {
+    match shard.visible(db, source).and_then(series_in) {
+        Some(series) => Ok(series.rule_for(destination).and_then(Rule::latest)),
+        None if shard.is_on_other_node(source.bytes) => Err(ErrorReply::TRY_AGAIN),
+        None => Ok(None),
+    }
 }
 
 /// What LATEST adds to the series in argument `at`.
-pub(super) fn latest(shards: &mut Shards<'_>, args: &Args<'_>, at: usize) -> Option<Sample> {
+pub(super) fn latest(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    at: usize,
+) -> Result<Option<Sample>, ErrorReply> {
     let key = args.key(at);
-    let link = series_in(shards.at(&key).visible(args.db(), &key)?)?
-        .source()?
-        .clone();
+    let series = shards.at(&key).visible(args.db(), &key).and_then(series_in);
+    let Some(link) = series.and_then(Series::source).cloned() else {
+        return Ok(None);
+    };
     let source = Key::new(link.target());
-    open_bucket(shards.get(&source)?, args.db(), &source, key.bytes)
+    match shards.get(&source) {
+        Some(shard) => open_bucket(shard, args.db(), &source, key.bytes),
+        None => Ok(None),
+    }
 }
 
 /// The newest sample, counting the open bucket `latest`.
@@ -51,7 +61,7 @@ pub(super) fn get(
 ) -> Result<(), ErrorReply> {
     let latest = match args.len() {
         2 => None,
-        3 if args.is(2, "LATEST") => latest(shards, args, 1),
+        3 if args.is(2, "LATEST") => latest(shards, args, 1)?,
         3 => return Err(error_texts::TS_GET_OPTION),
         _ => return Err(ErrorReply::wrong_arity("ts.get")),
     };
@@ -137,10 +147,10 @@ fn write_range(
     is_reverse: bool,
 ) -> Handled {
     let (request, key) = (Request::with_range(args, 2, is_reverse)?, args.key(1));
-    let latest = request
-        .wants_latest
-        .then(|| latest(shards, args, 1))
-        .flatten();
+    let latest = match request.wants_latest {
+        true => latest(shards, args, 1)?,
+        false => None,
+    };
     let shard = shards.of(&key);
     reply.set_budget(shard.reply_budget()); // for empty buckets
     let scan = Scan::new(

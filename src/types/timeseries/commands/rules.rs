@@ -25,10 +25,8 @@ pub(super) fn live_links(
     let mut is_live = |link: &Link, links_back: &dyn Fn(&Series) -> bool| {
         let other = Key::new(link.target());
         shards.get(&other).is_none_or(|shard| {
-            shard
-                .peek(db, &other)
-                .and_then(series_in)
-                .is_some_and(links_back)
+            let series = shard.peek(db, &other).and_then(series_in);
+            series.is_some_and(links_back) || shard.is_on_other_node(other.bytes)
         })
     };
     rules.retain(|rule| is_live(&rule.destination, &|it| has_source(it, key.bytes)));

@@ -1,7 +1,10 @@
-//! Queries by labels: TS.QUERYINDEX, TS.QUERYLABELS, TS.MGET, TS.MRANGE and TS.MREVRANGE. Each shard reads its matching series, each as of one instant.
+//! Queries by labels: TS.QUERYINDEX, TS.QUERYLABELS, TS.MGET, TS.MRANGE and TS.MREVRANGE.
 //!
-//! LATEST adds two phases before that: one finds the sources of the matching series, and one reads their open buckets.
-//! A cluster needs neither, since a source is in the slot of its destination.
+//! A query is atomic on one server, because each shard reads all its matching series in its first slice, and the first slices of all
+//! shards are one transaction. Only long ranges are decoded in later slices, from clones of their series.
+//!
+//! If a source of a compaction rule can be on another shard than its destination, LATEST adds two phases before that: one finds the
+//! sources of the matching series, and one reads their open buckets. Such a query holds all shards until it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,11 +13,12 @@ use super::merge::Merger;
 use super::read::{newest, open_bucket};
 use super::request::{Request, Shown, parse_matchers};
 use slotwise_dispatch::query::{Origin, Outcome, Phase, Reader, Slice, Task};
+use slotwise_foundation::base::key_link::has_links;
 use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
-use slotwise_store::keyspace::{Candidates, series_in};
+use slotwise_store::keyspace::series_in;
 use slotwise_timeseries::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, Series, error_texts};
 
 /// What is wanted of each series.
@@ -75,12 +79,10 @@ struct Select {
     selection: Arc<Selection>,
     wanted: Wanted,
     open: Arc<Vec<OpenBuckets>>,
-    candidates: Option<Candidates>,
-    /// The candidates so far of a query without a filter, which meets a series once for each of its labels.
-    seen: BTreeSet<Arc<[u8]>>,
+    has_read_keys: bool,
     found: Vec<Found>,
-    /// The rest of the last series in `found`.
-    scan: Option<Scan>,
+    /// The long ranges that have yet to be decoded, each with its index into `found`.
+    scans: Vec<(usize, Scan)>,
     empty_budget: usize,
     /// The memory of the rows in `found`.
     row_bytes: usize,
@@ -97,13 +99,44 @@ impl Select {
             selection: selection.clone(),
             wanted,
             open: open.clone(),
-            candidates: None,
-            seen: BTreeSet::new(),
+            has_read_keys: false,
             found: Vec::new(),
-            scan: None,
+            scans: Vec::new(),
             empty_budget: EMPTY_BUCKETS_MAX,
             row_bytes: 0,
         }
+    }
+
+    /// Reads all matching series without yielding.
+    fn read_keys(&mut self, shard: &Shard) -> Result<(), ErrorReply> {
+        let selection = self.selection.clone();
+        let matchers = &selection.request.matchers;
+        let mut seen = BTreeSet::new();
+        for name in shard.keyspace.candidate_series(selection.db, matchers) {
+            // A query without a filter meets a series once for each of its labels.
+            if matchers.is_empty() && !seen.insert(name) {
+                continue;
+            }
+            let entry = shard.visible(selection.db, &Key::new(name));
+            if let Some(series) = entry.and_then(series_in) {
+                self.visit(shard, series)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What LATEST adds to a series.
+    fn latest(&self, shard: &Shard, series: &Series) -> Result<Option<Sample>, ErrorReply> {
+        let wants_latest = self.selection.request.wants_latest;
+        let Some(link) = series.source().filter(|_| wants_latest) else {
+            return Ok(None);
+        };
+        let source = Key::new(link.target());
+        if shard.has_slot(source.slot) {
+            return open_bucket(shard, self.selection.db, &source, series.name());
+        }
+        let mut of_shards = self.open.iter();
+        Ok(of_shards.find_map(|open| open.get(series.name()).copied()))
     }
 
     fn visit(&mut self, shard: &Shard, series: &Series) -> Result<(), ErrorReply> {
@@ -121,61 +154,43 @@ impl Select {
         if request.group_by.is_some() || !matches!(request.shown, Shown::None) {
             found.labels = series.labels.clone();
         }
-        let latest =
-            series
-                .source()
-                .filter(|_| request.wants_latest)
-                .and_then(|source| match shard.slot_map {
-                    None => self.open.iter().find_map(|it| it.get(name)).copied(),
-                    Some(_) => {
-                        let source =
-                            Some(Key::new(source.target())).filter(|it| shard.has_slot(it.slot))?;
-                        open_bucket(shard, self.selection.db, &source, name)
-                    }
-                });
+        let latest = self.latest(shard, series)?;
         match self.wanted {
             Wanted::Name | Wanted::Labels => {}
             Wanted::Source if series.source().is_none() => return Ok(()),
             Wanted::Source => found.source = series.source().map(|it| it.target().into()),
             Wanted::Newest => found.newest = newest(series, latest),
             Wanted::Range => {
-                self.scan
-                    .insert(Scan::new(series, latest, &request.range))
-                    .empty_budget = self.empty_budget
+                let mut scan = Scan::new(series, latest, &request.range);
+                if scan.is_long() {
+                    self.scans.push((self.found.len(), scan));
+                } else {
+                    // A clone has a copy of the newest chunk, which can be far larger than the rows of a short range.
+                    while !scan.is_done() {
+                        self.decode(shard, &mut scan, &mut found.rows)?;
+                    }
+                }
             }
         }
         self.found.push(found);
         Ok(())
     }
 
-    /// Reads one chunk or finds one series; false at the end.
-    fn step(&mut self, shard: &Shard) -> Result<bool, ErrorReply> {
-        let (request, db) = (&self.selection.request, self.selection.db);
-        if let (Some(scan), Some(found)) = (&mut self.scan, self.found.last_mut()) {
-            let bytes_of =
-                |rows: &Rows| size_of_val(&rows.times[..]) + size_of_val(&rows.values[..]);
-            self.row_bytes -= bytes_of(&found.rows);
-            scan.step(&request.range, &mut found.rows)
-                .map_err(|_| error_texts::TS_TOO_MANY_BUCKETS)?;
-            self.row_bytes += bytes_of(&found.rows);
-            shard.budget().check(self.row_bytes)?;
-            self.empty_budget = scan.empty_budget;
-            self.scan.take_if(|scan| scan.is_done());
-            return Ok(true);
-        }
-        let candidates = self
-            .candidates
-            .get_or_insert_with(|| Candidates::new(&shard.keyspace, db, &request.matchers));
-        let Some(name) = candidates.next(&shard.keyspace, db) else {
-            return Ok(false);
-        };
-        if request.matchers.is_empty() && !self.seen.insert(name.clone()) {
-            return Ok(true);
-        }
-        if let Some(series) = shard.visible(db, &Key::new(&name)).and_then(series_in) {
-            self.visit(shard, series)?;
-        }
-        Ok(true)
+    /// Appends the rows of at most one chunk.
+    fn decode(
+        &mut self,
+        shard: &Shard,
+        scan: &mut Scan,
+        rows: &mut Rows,
+    ) -> Result<(), ErrorReply> {
+        let bytes_of = |rows: &Rows| size_of_val(&rows.times[..]) + size_of_val(&rows.values[..]);
+        self.row_bytes -= bytes_of(rows);
+        scan.empty_budget = self.empty_budget;
+        scan.step(&self.selection.request.range, rows)
+            .map_err(|_| error_texts::TS_TOO_MANY_BUCKETS)?;
+        self.empty_budget = scan.empty_budget;
+        self.row_bytes += bytes_of(rows);
+        Ok(shard.budget().check(self.row_bytes)?)
     }
 }
 
@@ -183,7 +198,17 @@ impl Task for Select {
     type Output = Vec<Found>;
 
     fn run(&mut self, shard: &mut Shard, slice: &Slice) -> Result<Option<Vec<Found>>, ErrorReply> {
-        while self.step(shard)? {
+        if !self.has_read_keys {
+            self.has_read_keys = true;
+            self.read_keys(shard)?;
+        }
+        while let Some((at, mut scan)) = self.scans.pop() {
+            let mut rows = std::mem::take(&mut self.found[at].rows);
+            self.decode(shard, &mut scan, &mut rows)?;
+            self.found[at].rows = rows;
+            if !scan.is_done() {
+                self.scans.push((at, scan));
+            }
             if slice.is_over() {
                 return Ok(None);
             }
@@ -192,28 +217,22 @@ impl Task for Select {
     }
 }
 
-/// A task that reads the open buckets for those of `destinations` whose source is on its shard.
+/// Reads the open buckets for those of `destinations` whose source is on this shard.
 fn read_open_buckets(
+    shard: &Shard,
     db: usize,
-    destinations: Arc<Vec<Vec<Found>>>,
-) -> impl Task<Output = OpenBuckets> {
-    let (mut open, mut done) = (OpenBuckets::new(), 0);
-    move |shard: &mut Shard, slice: &Slice| {
-        for found in destinations.iter().flatten().skip(done) {
-            let source = found
-                .source
-                .as_deref()
-                .map(Key::new)
-                .filter(|it| shard.has_slot(it.slot));
-            let bucket = source.and_then(|source| open_bucket(shard, db, &source, &found.name));
-            open.extend(bucket.map(|bucket| (found.name.clone(), bucket)));
-            done += 1;
-            if slice.is_over() {
-                return Ok(None);
-            }
+    destinations: &[Vec<Found>],
+) -> Result<OpenBuckets, ErrorReply> {
+    let mut open = OpenBuckets::new();
+    for found in destinations.iter().flatten() {
+        if let Some(source) = found.source.as_deref().map(Key::new)
+            && shard.has_slot(source.slot)
+            && let Some(bucket) = open_bucket(shard, db, &source, &found.name)?
+        {
+            open.insert(found.name.clone(), bucket);
         }
-        Ok(Some(std::mem::take(&mut open)))
     }
+    Ok(open)
 }
 
 fn read_series(selection: Arc<Selection>, open: Vec<OpenBuckets>) -> Phase {
@@ -235,15 +254,24 @@ fn begin(origin: &mut Origin<'_>, args: &Args<'_>, request: Request, wanted: Wan
         db,
         reader: origin.reader.clone(),
     });
-    if !selection.request.wants_latest || origin.shard.slot_map.is_some() {
+    // In a cluster, a source is in the slot of its destination.
+    let rules_may_span_shards =
+        origin.shard.slot_map.is_none() && origin.shard.keyspace.shards() > 1 && has_links();
+    if !selection.request.wants_latest || !rules_may_span_shards {
         return Ok(read_series(selection, Vec::new()));
     }
+    origin.needs_all_shards = true;
     let find_sources = Select::maker(selection.clone(), Wanted::Source, Vec::new());
     Ok(Phase::scatter_locally(
         find_sources,
         move |destinations, _, _| {
             let destinations = Arc::new(destinations);
-            let make = move || read_open_buckets(db, destinations.clone());
+            let make = move || {
+                let destinations = destinations.clone();
+                move |shard: &mut Shard, _: &Slice| {
+                    read_open_buckets(shard, db, &destinations).map(Some)
+                }
+            };
             Ok(Phase::scatter_locally(make, |open, _, _| {
                 Ok(read_series(selection, open))
             }))

@@ -174,6 +174,11 @@ impl Scan {
         }
     }
 
+    /// Whether it has more than one chunk left to read.
+    pub fn is_long(&self) -> bool {
+        !self.is_done() && self.chunks.start() < self.chunks.end()
+    }
+
     /// Whether all rows have been returned.
     pub fn is_done(&self) -> bool {
         self.rows_left == 0
