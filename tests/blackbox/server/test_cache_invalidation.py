@@ -69,6 +69,13 @@ def test_a_key_that_arrives_from_elsewhere_is_invalidated(server, client, write)
         assert next_push(reader) == [b"invalidate", [name.encode()]]
 
 
+def test_debug_populate_invalidates_the_keys_that_it_creates(servers):
+    server = servers.slotwise(*DEBUG).start()
+    with tracking(server, keys=["key:0"]) as reader:
+        assert ask(server, "DEBUG", "POPULATE", 1) == b"OK"
+        assert next_push(reader) == [b"invalidate", [b"key:0"]]
+
+
 @pytest.mark.parametrize("how", ["atomic", "key by key"])
 def test_missing_keys_are_invalidated_when_their_slot_leaves(clusters, how):
     """Another node can create them afterwards. There are more keys than one step of the sweep visits."""

@@ -138,6 +138,7 @@ fn populate(
         }
         shard.put(&args.caller, &key, NewValue::Bytes(&value), false);
         shard.watched.touch(args.db(), key.bytes);
+        shard.pushes.changed(args.db(), key.bytes, false);
     }
     reply.ok();
     Ok(())
