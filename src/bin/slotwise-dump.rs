@@ -1,9 +1,10 @@
 //! `slotwise-dump`: backs up and restores servers; inspects, converts and repairs persistence files.
 //!
-//! The recovery crate does all the work; this is its command line.
+//! The recovery crate does all the work; this is its command line. Each subcommand returns whether it has done its whole job, and only
+//! then is the exit status 0.
 
 use std::ffi::OsString;
-use std::io::{BufRead, BufWriter, ErrorKind, IsTerminal, Write};
+use std::io::{self, BufRead, BufWriter, ErrorKind, IsTerminal, Write};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use slotwise_io::tls;
 use slotwise_recovery::backup::{self, Access, Address, Progress, RestoreOptions, Settings};
 use slotwise_recovery::export::{self, Names, Written};
 use slotwise_recovery::history::{self, Filter, Point};
-use slotwise_recovery::{check, inspect};
+use slotwise_recovery::{Partial, check, inspect};
 use slotwise_store::persistence::compression::Compression;
 use slotwise_store::persistence::streams::is_stream;
 
@@ -57,6 +58,13 @@ fn compress_option() -> Arg {
         "gzip, zstd or none [default: gzip for *.gz, zstd for *.zst]",
     )
     .value_parser(|name: &str| Compression::named(name).ok_or("expected gzip, zstd or none"))
+}
+
+fn partial_flag() -> Arg {
+    flag(
+        "allow-partial",
+        "Use what is readable if the input is incomplete, instead of failing",
+    )
 }
 
 /// A subcommand with the options for connecting to a server.
@@ -160,6 +168,14 @@ fn backup_command() -> Command {
             "cluster",
             "Back up every primary of the server's cluster",
         ))
+        .arg(flag("single-node", "Back up only this node of a cluster").conflicts_with("cluster"))
+        .arg(
+            flag(
+                "allow-partial",
+                "With --cluster: succeed even if some hash slots have no node",
+            )
+            .requires("cluster"),
+        )
         .arg(flag(
             "progress",
             "Show the progress bar even if standard error is not a terminal",
@@ -209,6 +225,7 @@ fn restore_command() -> Command {
         .arg(option("dbfilename", "NAME", "The server's snapshot file name [default: dump.rdb]"))
         .arg(option("cluster-config-file", "NAME", "The server's cluster configuration file [default: nodes.conf]"))
         .arg(flag("force", "Move the server's data files in DIR to a subdirectory"))
+        .arg(partial_flag())
         .after_help(TIME_HELP)
 }
 
@@ -250,7 +267,7 @@ fn command_line() -> Command {
                 .arg(operand("DIR", where_))
                 .arg(operand("OUT.rdb", "The snapshot to write, or - for standard output"))
                 .arg(compress_option())
-                .arg(flag("force", "Overwrite OUT.rdb if it exists")),
+                .arg(flag("force", "Overwrite OUT.rdb if it exists")).arg(partial_flag()),
         )
         .subcommand(
             Command::new("export")
@@ -266,7 +283,7 @@ fn command_line() -> Command {
                     "Redis's AOF directory name [default: appendonlydir]",
                 ))
                 .arg(name("dbfilename", "Redis's snapshot file name [default: dump.rdb]"))
-                .arg(flag("force", "Overwrite existing Redis files in OUT")),
+                .arg(flag("force", "Overwrite existing Redis files in OUT")).arg(partial_flag()),
         )
         .subcommand(
             Command::new("info")
@@ -281,7 +298,8 @@ fn command_line() -> Command {
                     "fix",
                     "Repair by discarding that data, after backing up each changed file",
                 ))
-                .arg(flag("yes", "Do not ask for confirmation")),
+                .arg(flag("yes", "Do not ask for confirmation"))
+                .arg(flag("allow-partial", "Succeed if a server can start, even if it discards data").conflicts_with("fix")),
         )
 }
 
@@ -311,14 +329,7 @@ fn run() -> ExitCode {
         Some(("log", matches)) => run_log(matches),
         Some(("merge", matches)) => merge(matches),
         Some(("export", matches)) => run_export(matches),
-        Some(("info", matches)) => {
-            source(matches, "DIR|FILE")
-                .and_then(inspect::info)
-                .map(|text| {
-                    program::print(text);
-                    true
-                })
-        }
+        Some(("info", matches)) => run_info(matches),
         Some(("check", matches)) => run_check(matches),
         _ => Ok(false), // clap has refused it
     };
@@ -356,6 +367,13 @@ fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> 
 
 fn value_or_default<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> T {
     value(matches, name).expect("it has a default")
+}
+
+fn partial(matches: &ArgMatches) -> Partial {
+    match matches.get_flag("allow-partial") {
+        true => Partial::Allow,
+        false => Partial::Refuse,
+    }
 }
 
 fn compression(matches: &ArgMatches, out: &Path) -> Compression {
@@ -431,11 +449,26 @@ fn run_preflight(matches: &ArgMatches) -> Result<bool, String> {
 fn run_backup(matches: &ArgMatches) -> Result<bool, String> {
     let ((address, access), out) = (target(matches)?, path(matches, "OUT"));
     let (compression, force) = (compression(matches, out), matches.get_flag("force"));
-    let progress = Progress::new(matches.get_flag("progress") || std::io::stderr().is_terminal());
+    let progress = Progress::new(matches.get_flag("progress") || io::stderr().is_terminal());
     let files = match matches.get_flag("cluster") {
-        true => backup::back_up_cluster(&address, &access, out, compression, &progress),
-        false => backup::back_up(&address, &access, out, compression, force, &progress)
-            .map(|summary| vec![(out.to_owned(), summary)]),
+        true => backup::back_up_cluster(
+            &address,
+            &access,
+            out,
+            compression,
+            partial(matches),
+            &progress,
+        ),
+        false => backup::back_up(
+            &address,
+            &access,
+            out,
+            compression,
+            force,
+            matches.get_flag("single-node"),
+            &progress,
+        )
+        .map(|summary| vec![(out.to_owned(), summary)]),
     };
     progress.finish(files.is_ok());
     for (file, summary) in files? {
@@ -486,6 +519,7 @@ fn run_restore(matches: &ArgMatches) -> Result<bool, String> {
         node: value(matches, "node"),
         settings: settings(matches)?,
         force: matches.get_flag("force"),
+        partial: partial(matches),
     };
     let restored = backup::restore(path(matches, "SOURCE"), &options)?;
     for one in &restored {
@@ -528,9 +562,9 @@ fn run_log(matches: &ArgMatches) -> Result<bool, String> {
         key: value(matches, "key").map(OsString::into_vec),
         full: matches.get_flag("full"),
     };
-    let mut out = BufWriter::new(std::io::stdout().lock());
+    let mut out = BufWriter::new(io::stdout().lock());
     let (mut written, mut is_empty) = (Ok(()), true);
-    history::list(path(matches, "DIR"), &filter, |entry| {
+    let defects = history::list(path(matches, "DIR"), &filter, |entry| {
         (written, is_empty) = (writeln!(out, "{entry}"), false);
         match written {
             Ok(()) => ControlFlow::Continue(()),
@@ -540,11 +574,27 @@ fn run_log(matches: &ArgMatches) -> Result<bool, String> {
     if is_empty {
         errln!("No logged command matches.");
     }
-    match written.and_then(|()| out.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(format!("Can't write the list: {error}"))
-        }
-        _ => Ok(true),
+    finish_listing(written.and_then(|()| out.flush()), &defects)
+}
+
+fn run_info(matches: &ArgMatches) -> Result<bool, String> {
+    let description = inspect::info(source(matches, "DIR|FILE")?)?;
+    let mut out = io::stdout().lock();
+    let written = out.write_all(description.text.as_bytes());
+    finish_listing(written.and_then(|()| out.flush()), &description.problems)
+}
+
+/// The outcome of a subcommand whose job is to print what it has read, given the problems of its input.
+fn finish_listing(written: io::Result<()>, problems: &[String]) -> Result<bool, String> {
+    match written {
+        // A reader such as `head` closes the pipe on purpose, and needs no message.
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        Err(error) => Err(format!("Can't write to standard output: {error}")),
+        Ok(()) if problems.is_empty() => Ok(true),
+        Ok(()) => Err(format!(
+            "{}\nThe files are incomplete or corrupt, so the output may be incomplete too.",
+            problems.join("\n")
+        )),
     }
 }
 
@@ -555,6 +605,7 @@ fn merge(matches: &ArgMatches) -> Result<bool, String> {
         out,
         compression(matches, out),
         matches.get_flag("force"),
+        partial(matches),
     )?;
     report(
         out,
@@ -590,6 +641,7 @@ fn run_export(matches: &ArgMatches) -> Result<bool, String> {
         out,
         &names,
         matches.get_flag("force"),
+        partial(matches),
     )?;
     outln!(
         "{}: {} keys. Load them with redis-server --dir {0}",
@@ -658,23 +710,28 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         "{}",
         match findings.stops_start {
             true => "A server cannot start with these files.",
-            false => "A server can start with these files, but discards the data listed above.",
+            false =>
+                "A server can start with these files, but they have the problems listed above.",
         }
     );
+    let is_accepted = partial(matches) == Partial::Allow && !findings.stops_start;
     let Some(mend) = findings.mend else {
-        return Ok(!findings.stops_start);
+        if matches.get_flag("fix") {
+            outln!("--fix cannot repair that. Nothing was changed.");
+        }
+        return Ok(is_accepted);
     };
     outln!("--fix would back up each affected file, then:");
     for line in mend.describe() {
         outln!("  {line}");
     }
     if !matches.get_flag("fix") {
-        return Ok(!findings.stops_start);
+        return Ok(is_accepted);
     }
     if !matches.get_flag("yes") {
         program::print("Make sure that no server is using the files. Continue? [y/N]: ");
         let mut answer = String::new();
-        let read = std::io::stdin().lock().read_line(&mut answer);
+        let read = io::stdin().lock().read_line(&mut answer);
         if read.is_err() || !answer.trim().eq_ignore_ascii_case("y") {
             outln!("Nothing was changed.");
             return Ok(false);
@@ -687,11 +744,12 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         outln!("Backup: {}", copy.display());
     }
     let after = check_quietly(path)?;
-    if after.stops_start {
-        return Err(format!(
-            "{}\nA server still cannot start with these files.",
-            after.lines.join("\n")
-        ));
+    if !after.is_clean() {
+        let verdict = match after.stops_start {
+            true => "A server still cannot start with these files.",
+            false => "A server can start now, but --fix cannot repair these problems.",
+        };
+        return Err(format!("{}\n{verdict}", after.lines.join("\n")));
     }
     outln!("Done.");
     Ok(true)

@@ -27,17 +27,21 @@ use slotwise_store::persistence::file::directory_of;
 use slotwise_store::persistence::output_file::OutputFile;
 
 use super::choice::own_manifest;
+use super::export::refuse_if_open;
 use super::foreign::log_corrupt_tail;
-use super::judge::{Ending, judge, judge_damaged};
+use super::judge::{Ending, Judged, judge, judge_damaged};
 use super::own::{Logs, failed, note_truncation, read_journal};
 use super::rebuild::lost_manifest;
-use super::source::{Found, Latest, Source, databases_used};
-use super::{Halt, Recovered, inspect};
+use super::source::{Found, Latest, Source, aof_listing, databases_used};
+use super::{Halt, defects, inspect};
+
+/// Follows the name of a file in that of the copy which a repair makes.
+pub(super) const BEFORE_FIX: &str = ".before-fix-";
 
 /// The result of a check.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// One sentence each.
+    /// The problems, one sentence each.
     pub lines: Vec<String>,
     /// Remarks that do not affect the verdict.
     pub notes: Vec<String>,
@@ -57,7 +61,7 @@ impl Findings {
 /// Changes that make files loadable.
 #[derive(Debug, Default)]
 pub struct Mend {
-    /// The manifest's name.
+    /// The path of the manifest, or of an AOF that is a single file.
     path: PathBuf,
     /// Files to truncate, each with its new length.
     cuts: Vec<(PathBuf, u64)>,
@@ -129,7 +133,7 @@ impl Mend {
         let mut copies = Vec::new();
         let mut keep_copy = |path: &Path| -> io::Result<()> {
             let mut name = path.file_name().unwrap_or_default().to_owned();
-            name.push(format!(".before-fix-{stamp}"));
+            name.push(format!("{BEFORE_FIX}{stamp}"));
             let copy = path.with_file_name(name);
             fs::copy(path, &copy)?;
             let file = fs::File::open(&copy)?;
@@ -234,8 +238,12 @@ pub(super) fn drop_corrupt_tail(
     Ok(repair.manifest.unwrap_or(manifest))
 }
 
-/// Finds the data set at a path, and says whether its manifest had to be rebuilt.
+/// Finds the data set at a path, and says whether its manifest had to be rebuilt. A file of an AOF stands for the whole AOF, since it
+/// can be neither judged nor repaired by itself.
 fn find(path: &Path) -> Result<(Found, bool), String> {
+    if let Some(aof) = path.is_file().then(|| aof_listing(path)).flatten() {
+        return Ok((Found::named(aof), false));
+    }
     Found::at(path)
         .map(|found| (found, false))
         .or_else(|problem| {
@@ -255,7 +263,10 @@ pub fn repair_marker(manifest: &Path) -> PathBuf {
 pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
     let source = find(path)?.0.source;
     let Source::Own(path, manifest) = &source else {
-        return Ok(Vec::new()); // other files are never repaired
+        // Redis takes no locks.
+        let mut files = source.files();
+        files.push(source.path().to_owned());
+        return refuse_if_open(&files).map(|()| Vec::new());
     };
     // After a change of `dir` the files are in several directories.
     let files = source.files();
@@ -281,17 +292,40 @@ pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
 /// Checks the files at a path.
 pub fn check(path: &Path) -> Result<Findings, String> {
     let (found, is_rebuilt) = find(path)?;
-    let loaded = found.source.load();
-    let loaded = loaded.map(|(data, _)| (databases_used(&data.keyspaces[0]), lost_writes(&data)));
-    let mut findings = match &found.source {
-        // If the explanation fails, the verdict still stands.
-        Source::Own(path, manifest) => explain(path, manifest, loaded.is_ok()).unwrap_or_default(),
-        _ => Findings::default(),
+    // This precedes the load, during which a running server may stop.
+    let of_live_logs = found
+        .source
+        .is_live()
+        .then(|| defects::of_logs(&found.source));
+    let loaded = found.source.load().map(|(data, _)| {
+        let databases = databases_used(&data.keyspaces[0]);
+        (databases, defects::of_load(&found.source, &data))
+    });
+    let mut findings = match (&found.source, of_live_logs) {
+        (_, Some(defects)) if loaded.is_ok() => Findings {
+            lines: defects?,
+            ..Findings::default()
+        },
+        (Source::Own(path, manifest), _) => match explain(path, manifest, loaded.is_ok()) {
+            Err(halt) if loaded.is_ok() => return Err(halt.text(true)),
+            // If the explanation of a refusal fails, the refusal still stands.
+            explained => explained.unwrap_or_default(),
+        },
+        (Source::Redis(path, files), _) => Findings {
+            mend: match &loaded {
+                Ok((_, defects)) if defects.is_empty() => None,
+                _ => plan_truncation(path, files),
+            },
+            ..Findings::default()
+        },
+        (Source::Snapshot(_), _) => Findings::default(),
     };
-    if let Ok((databases, lost)) = &loaded {
-        findings.lines.extend_from_slice(lost);
+    if let Ok((databases, defects)) = &loaded {
+        findings.lines.extend_from_slice(defects);
+        findings.lines.extend(defects::of_names(&found.source));
         findings.notes.extend(databases_note(*databases));
     }
+    findings.lines.extend(found.marked_defects());
     if let (true, Source::Own(path, manifest)) = (is_rebuilt, &found.source) {
         findings.lines.insert(
             0,
@@ -320,30 +354,25 @@ pub fn databases_note(used: usize) -> Option<String> {
         .then(|| format!("The server needs 'databases {used}' or more."))
 }
 
-/// One line for each kind of write that is in the files, but not in the loaded data.
-fn lost_writes(data: &Recovered) -> Vec<String> {
-    let mut lines = Vec::new();
-    if let Some((path, offset)) = &data.truncated {
-        lines.push(format!(
-            "{}: truncated in a command or transaction; the complete part ends at offset {offset}",
-            path.display()
-        ));
+/// The repair of a Redis AOF: as in redis-check-aof, only its last file can be truncated, to its last complete command or transaction.
+fn plan_truncation(path: &Path, files: &[PathBuf]) -> Option<Mend> {
+    let (last, earlier) = files.split_last()?;
+    if defects::is_fragment(path) || !unreadable(earlier).is_empty() {
+        return None;
     }
-    if data.failed_commands > 0 {
-        lines.push(format!(
-            "{} commands fail on replay; the server's log names them at startup",
-            data.failed_commands
-        ));
-    }
-    lines
+    Some(Mend {
+        path: path.to_owned(),
+        cuts: vec![(last.clone(), inspect::repaired_length(last)?)],
+        ..Mend::default()
+    })
 }
 
 /// Whether a server is writing the AOF at a path.
 pub fn is_live(path: &Path) -> bool {
-    Found::at(path).is_ok_and(|found| found.source.is_live())
+    find(path).is_ok_and(|(found, _)| found.source.is_live())
 }
 
-/// Adds notes about the snapshot that a server with `appendonly yes` skips.
+/// Checks the snapshot that a server with `appendonly yes` skips. Its problems count only if it is below `path`.
 fn check_snapshot_beside(found: &Found, path: &Path, findings: &mut Findings) {
     let mut problems = Vec::new();
     match found.rival() {
@@ -368,7 +397,14 @@ fn check_snapshot_beside(found: &Found, path: &Path, findings: &mut Findings) {
         Err(text) => problems.push(text),
     }
     let note = |text| format!("The snapshot, which 'appendonly no' needs, is unusable: {text}");
-    findings.notes.extend(problems.into_iter().map(note));
+    let is_checked = found
+        .snapshot
+        .as_ref()
+        .is_some_and(|name| name.starts_with(path));
+    match is_checked {
+        true => findings.lines.extend(problems.into_iter().map(note)),
+        false => findings.notes.extend(problems.into_iter().map(note)),
+    }
 }
 
 /// One line for each file that cannot be read to its end.
@@ -383,8 +419,23 @@ fn unreadable(files: &[PathBuf]) -> Vec<String> {
     files.iter().filter_map(problem).collect()
 }
 
+/// One line for each log that ends within a command or transaction, and is not corrupt before that.
+fn truncations(set: &Logs<'_>, judged: &Judged) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (shard, (end, is_whole)) in judged.ends.iter().enumerate() {
+        let is_corrupt = judged.damaged.iter().any(|(other, ..)| *other == shard);
+        if !is_whole && !is_corrupt {
+            lines.push(defects::truncation(
+                &set.incrementals(shard)[end.file],
+                end.offset,
+            ));
+        }
+    }
+    lines
+}
+
 /// Describes what startup drops if it `starts`, or else the corruption and its repair.
-fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, Halt> {
+pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, Halt> {
     let directory = directory_of(path);
     let mut all_cuts = Vec::new();
     let mut findings = Findings::default();
@@ -433,9 +484,10 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             false => judge_damaged(&set, ending, &status)?,
         };
         if starts && !set.is_last {
+            findings.lines.extend(truncations(&set, &judged));
             if judged.verdict.steps_dropped > 0 {
-                findings.notes.push(format!(
-                    "Generation {} has incomplete transactions, so one of its logs has lost its end. A server loads what is left.",
+                findings.lines.push(format!(
+                    "generation {} has incomplete transactions, so one of its logs has lost its end. A server loads what is left",
                     generation.number
                 ));
             }
@@ -449,28 +501,19 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
                 .lines
                 .push(format!("{}: corrupt {reason}", path.display()));
         }
-        for (shard, (end, is_whole)) in judged.ends.iter().enumerate() {
-            let damaged = judged.damaged.iter().any(|(other, ..)| *other == shard);
-            if *is_whole || damaged {
-                continue;
-            }
-            let path = &set.incrementals(shard)[end.file];
-            findings.lines.push(format!(
-                "{}: truncated in a command or transaction; the complete part ends at offset {}",
-                path.display(),
-                end.offset
-            ));
-            if !set.is_last {
-                is_broken = true;
-            }
-        }
+        let truncated = truncations(&set, &judged);
+        is_broken |= !set.is_last && !truncated.is_empty();
+        findings.lines.extend(truncated);
         if judged.verdict.steps_dropped > 0 {
             findings.lines.push(format!(
                 "{} parts of cross-shard transactions are incomplete; no write from that point on was acknowledged",
                 judged.verdict.steps_dropped
             ));
         }
-        if let Some(epoch) = judged.verdict.cut_to_epoch {
+        let mut cuts = set.cuts(&judged.verdict.keep);
+        if let Some(epoch) = judged.verdict.cut_to_epoch
+            && (is_broken || !cuts.is_empty())
+        {
             let why = match is_broken {
                 true => "to keep the shards consistent, their logs are truncated to",
                 false => {
@@ -479,9 +522,17 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             };
             findings.lines.push(format!("{why} epoch {epoch}"));
         }
-        let mut cuts = set.cuts(&judged.verdict.keep);
         if judged.may_lack_appends && findings.is_clean() && !cuts.is_empty() {
             findings.lines.push("the machine crashed or lost power, or its disk failed; the writes after the first missing one are dropped".to_owned());
+        }
+        if findings.is_clean() {
+            let line = |(path, offset): &(PathBuf, u64)| {
+                format!(
+                    "{}: the data after offset {offset} is invalid",
+                    path.display()
+                )
+            };
+            findings.lines.extend(cuts.iter().map(line));
         }
         let is_damaged = |path: &Path| judged.damaged.iter().any(|(_, other, _)| other == path);
         if judged.verdict.cut_to_epoch.is_none()

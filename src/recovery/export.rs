@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::base::data_file::{self, copy_access};
@@ -28,7 +29,9 @@ use slotwise_store::persistence::rdb::{Dialect, Usage};
 use slotwise_store::persistence::snapshot::{self, About, Header};
 use slotwise_store::persistence::streams::{follow_links, is_stream};
 
-use super::source::{self, Found, Source};
+use super::Recovered;
+use super::defects::{self, Partial};
+use super::source::{self, Found};
 
 /// The result of a merge or an export.
 #[derive(Debug)]
@@ -81,7 +84,13 @@ impl Default for Names {
 
 /// Writes all data at `path` into the directory `out`, as files that Redis 7.0 and newer start from with `appendonly yes` and
 /// with `no`. With `replace`, files of Redis that are there are superseded.
-pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<Written, String> {
+pub fn export(
+    path: &Path,
+    out: &Path,
+    names: &Names,
+    replace: bool,
+    partial: Partial,
+) -> Result<Written, String> {
     if is_stream(out) {
         return Err(format!(
             "An export is a directory, so it cannot be written to '{}'. 'merge' writes a single snapshot.",
@@ -94,9 +103,8 @@ pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<W
     let _locks = (lock(out)?, lock(&logs)?);
     refuse_if_open(&earlier)?;
     check_output(&snapshot, &earlier, replace)?;
-    let source = Found::at(path)?.current(&snapshot)?;
     // Before OUT is created: Redis would start from an empty directory without complaint.
-    let (mut recovered, scripts) = source.load()?;
+    let loaded = Loaded::at(path, &snapshot, partial)?;
     let failed = |error: io::Error| format!("Can't write in '{}': {error}", out.display());
     data_file::create_directories(&logs).map_err(failed)?;
     let _lock = lock_link_target(&snapshot, out, replace)?;
@@ -106,12 +114,7 @@ pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<W
         .chain(earlier.clone())
         .next();
     let mut output = OutputFile::replacing(&snapshot, model.as_deref())?;
-    let written = write_loaded(
-        &mut recovered.keyspaces[0],
-        &scripts,
-        source.path(),
-        &mut output,
-    )?;
+    let written = loaded.write(&mut output)?;
     output.publish_snapshot()?;
     let snapshot = follow_links(&snapshot).map_err(failed)?;
     let (files, text) =
@@ -142,6 +145,7 @@ pub fn merge(
     out: &Path,
     compression: Compression,
     replace: bool,
+    partial: Partial,
 ) -> Result<Written, String> {
     let _locks = claim_snapshot(out, replace)?;
     let output = match parts::all(out).first().filter(|_| !is_stream(out)) {
@@ -149,14 +153,18 @@ pub fn merge(
         None => OutputFile::open(out)?,
     };
     let mut output = output.compressed(compression);
-    let written = write(&Found::at(path)?.current(out)?, &mut output)?;
+    let written = Loaded::at(path, out, partial)?.write(&mut output)?;
     output.publish_snapshot()?;
     Ok(written)
 }
 
 /// Writes all data at `path` into `output`, which the caller publishes.
-pub(crate) fn merge_into(path: &Path, output: &mut OutputFile) -> Result<Written, String> {
-    write(&Found::at(path)?.current(output.path())?, output)
+pub(crate) fn merge_into(
+    path: &Path,
+    output: &mut OutputFile,
+    partial: Partial,
+) -> Result<Written, String> {
+    Loaded::at(path, output.path(), partial)?.write(output)
 }
 
 /// Fails if a snapshot must not be written to `out`. The result keeps servers away from it, if that is needed.
@@ -230,9 +238,42 @@ fn check_output(out: &Path, others: &[PathBuf], replace: bool) -> Result<(), Str
     }
 }
 
-fn write(source: &Source, out: &mut OutputFile) -> Result<Written, String> {
-    let (mut recovered, scripts) = source.load()?;
-    write_loaded(&mut recovered.keyspaces[0], &scripts, source.path(), out)
+/// A data set in memory.
+struct Loaded {
+    /// The manifest or file that was read.
+    source: PathBuf,
+    data: Recovered,
+    scripts: Arc<Scripts>,
+}
+
+impl Loaded {
+    /// Loads the up-to-date data set at `path`, for writing to `out`.
+    fn at(path: &Path, out: &Path, partial: Partial) -> Result<Loaded, String> {
+        let found = Found::at(path)?;
+        let mut defects = found.marked_defects();
+        let source = found.current(out)?;
+        // This precedes the load, during which a running server may stop. The load describes an error better.
+        let of_logs = defects::of_logs(&source);
+        let (data, scripts) = source.load()?;
+        defects.extend(defects::of_names(&source));
+        defects.extend(of_logs?);
+        defects.extend(defects::of_load(&source, &data));
+        partial.accept(&defects)?;
+        Ok(Loaded {
+            source: source.path().to_owned(),
+            data,
+            scripts,
+        })
+    }
+
+    fn write(mut self, out: &mut OutputFile) -> Result<Written, String> {
+        write_loaded(
+            &mut self.data.keyspaces[0],
+            &self.scripts,
+            &self.source,
+            out,
+        )
+    }
 }
 
 /// Writes a data set that was loaded from `source` into `out`, which the caller publishes.
@@ -354,13 +395,15 @@ mod tests {
         fs::write(&snapshot, b"REDIS0010\xff\0\0\0\0\0\0\0\0").unwrap();
         let old = logs.join("appendonly.aof.7.incr.aof");
         fs::write(&old, b"old").unwrap();
-        let refused = export(&snapshot, &scratch.path, &names, false).unwrap_err();
+        let refused = export(&snapshot, &scratch.path, &names, false, Partial::Refuse).unwrap_err();
         assert!(
             refused.contains("--force") && refused.contains("appendonly.aof.7"),
             "{refused}"
         );
         assert_eq!(
-            export(&snapshot, &scratch.path, &names, true).unwrap().keys,
+            export(&snapshot, &scratch.path, &names, true, Partial::Refuse)
+                .unwrap()
+                .keys,
             0
         );
         let manifest =

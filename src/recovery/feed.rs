@@ -141,20 +141,21 @@ impl<'a> Feed<'a> {
         self.snapshot_of(file, path, drop_before).map(drop)
     }
 
-    /// Reads all keys of a snapshot that may be compressed or a stream.
-    pub fn backup(&mut self, path: &Path) -> Result<(), Halt> {
+    /// Reads all keys of a snapshot that may be compressed or a stream. Returns where it ends if other data follows.
+    pub fn backup(&mut self, path: &Path) -> Result<Option<u64>, Halt> {
         let file = Counted::new(open_input(path), path, self.status)?;
         let (file, rest, offset) = self.snapshot_of(file, path, None)?;
+        if self.after_snapshot(&mut rest.chain(file), path)?.is_empty() {
+            return Ok(None);
+        }
         // Like Redis, a server ignores what follows a snapshot file. In a stream, it may be the commands of an AOF.
-        if (is_stream(path) || is_compressed(path))
-            && !self.after_snapshot(&mut rest.chain(file), path)?.is_empty()
-        {
+        if is_stream(path) || is_compressed(path) {
             return Err(Halt::Fatal(format!(
                 "'{}' is not a valid snapshot: unexpected data after its end at offset {offset}. An AOF must be read from a file, uncompressed.",
                 path.display()
             )));
         }
-        Ok(())
+        Ok(Some(offset))
     }
 
     /// Reads the first bytes after a snapshot. Returns none if there is only the delimiter of a diskless full sync.

@@ -55,7 +55,11 @@ fn read_files(foreign: &Foreign, config: &Arc<Config>, status: &Status) -> Resul
     for (at, path) in foreign.files.iter().enumerate() {
         if foreign.is_snapshot {
             match foreign.is_for_tool {
-                true => feed.backup(path)?,
+                true => {
+                    if let Some(end) = feed.backup(path)? {
+                        truncated_at = Some((path.clone(), end));
+                    }
+                }
                 false => feed.snapshot(path, Some(now))?,
             }
             continue;
@@ -121,8 +125,8 @@ pub(super) fn truncated(
     if !config.aof_load_truncated {
         return Err(Halt::Fatal(format!(
             "Unexpected end of file reading the append only file {name}: the complete part ends at offset {offset}. \
-             Back it up and truncate it there (redis-check-aof --fix, or slotwise-dump check --fix for Slotwise's \
-             files), or set aof-load-truncated to yes and restart."
+             Back it up and truncate it there (slotwise-dump check --fix does both), \
+             or set aof-load-truncated to yes and restart."
         )));
     }
     if !is_last {

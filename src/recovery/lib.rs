@@ -13,6 +13,7 @@
 //! - `feed.rs`: reads one file into one shard, where `executor.rs` runs its commands and `script.rs` its scripts
 //! - `functions.rs`: restores function libraries
 //! - `damage.rs`: detects what a power loss leaves in a log
+//! - `defects.rs`: finds out whether the input of `slotwise-dump` is complete
 //! - `examiner.rs`: checks whether commands could be replayed
 //! - `inspect.rs`: what `slotwise-dump` reports about files; `export.rs` is what it writes for Redis
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
@@ -34,6 +35,7 @@ pub mod check;
 pub mod checkpoints;
 pub mod choice;
 mod damage;
+mod defects;
 mod examiner;
 pub mod executor;
 pub mod export;
@@ -78,6 +80,7 @@ use slotwise_store::persistence::position::Position;
 use own::Files;
 
 pub use choice::{Choice, choose};
+pub use defects::Partial;
 use functions::FunctionChange;
 pub use skipped::Skipped;
 
@@ -100,7 +103,8 @@ pub struct Recovered {
     pub keys: u64,
     /// Number of logged commands that failed on replay.
     pub failed_commands: u64,
-    /// A Redis AOF that ends within a command or transaction, with the offset up to which it was loaded.
+    /// A file that was not loaded to its end, with the offset up to which it was: a Redis AOF that ends within a command or
+    /// transaction, or a snapshot in which `slotwise-dump` has found further data.
     pub truncated: Option<(PathBuf, u64)>,
     /// The changes to the logs for which the disk had no space.
     pub pending: PendingChanges,
@@ -141,7 +145,7 @@ impl Halt {
                         directory.display()
                     )
                 } else {
-                    "Make a backup of it, then use redis-check-aof --fix on it.".to_owned()
+                    "Make a backup of it, then use 'slotwise-dump check --fix' or redis-check-aof --fix on it.".to_owned()
                 };
                 format!(
                     "Bad file format reading the append only file {}: at offset {offset}: {reason}. {advice}",

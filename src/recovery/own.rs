@@ -172,16 +172,18 @@ pub(super) struct Bound {
     pub before: Option<u64>,
 }
 
-/// Loads `generations` into one keyspace, the last of them as if the server had crashed at `bound`. Changes no file.
+/// Loads `generations` into one keyspace, the last of them as if the server had crashed at `bound`. Changes no file. Also returns the
+/// number of commands that have failed.
 pub(super) fn recover_until(
     directory: &Path,
     generations: &[Generation],
     replay: &Replay,
     bound: &Bound,
     config: &Arc<Config>,
-) -> Result<(Keyspace, Vec<FunctionChange>), Halt> {
+) -> Result<(Keyspace, Vec<FunctionChange>, u64), Halt> {
     let status = super::tool::status();
     let (mut keyspaces, mut functions) = (empty(config, 1), Vec::new());
+    let mut failed_commands = 0;
     for (at, generation) in generations.iter().enumerate() {
         let set = Logs::new(directory, generation, at + 1 == generations.len(), replay);
         let limits = match (set.is_last, generation.shards) {
@@ -191,12 +193,17 @@ pub(super) fn recover_until(
         };
         let shares = Keyspace::redistribute(std::mem::take(&mut keyspaces), generation.shards);
         for share in set.replay(shares, &limits, true, config, &status)? {
+            failed_commands += share.failed_commands;
             functions.extend(share.functions);
             keyspaces.push(share.keyspace);
         }
     }
     let keyspace = Keyspace::redistribute(keyspaces, 1).pop();
-    Ok((keyspace.expect("there is one shard"), functions))
+    Ok((
+        keyspace.expect("there is one shard"),
+        functions,
+        failed_commands,
+    ))
 }
 
 /// What to do with invalid data in files.

@@ -24,6 +24,7 @@ use slotwise_store::persistence::guard::PRESERVED;
 use slotwise_store::persistence::parts::{self, Origin};
 use slotwise_store::persistence::streams::is_stream;
 
+use super::check::BEFORE_FIX;
 use super::choice::{self, Foreign, Places, own_manifest};
 use super::own::{self, Files};
 use super::{Recovered, foreign, functions};
@@ -204,6 +205,35 @@ impl Found {
         choice::ask_about_strangers(&places, manifest, choice::redis_set(&places)?.as_ref())
     }
 
+    /// The defects that a server or a restore has recorded in marker files, if this is a server's directory.
+    pub fn marked_defects(&self) -> Vec<String> {
+        let snapshot = match (&self.source, &self.snapshot) {
+            _ if self.is_explicit => return Vec::new(),
+            (Source::Snapshot(files), _) => parts::configured_name(&files[0]),
+            (_, Some(snapshot)) => snapshot.clone(),
+            (aof, None) => places_of(directory_of(aof.path()), "")
+                .dir
+                .join(&Config::default().dbfilename),
+        };
+        let markers = [
+            (
+                "diverged",
+                "the server is a diverged replica, so its data differs from its primary's",
+            ),
+            (
+                "restoring",
+                "a restore was interrupted, so data files may be missing",
+            ),
+        ];
+        let defect = |(extension, meaning): (&str, &str)| {
+            let marker = snapshot.with_added_extension(extension);
+            marker
+                .exists()
+                .then(|| format!("{}: {meaning}", marker.display()))
+        };
+        markers.into_iter().filter_map(defect).collect()
+    }
+
     /// The snapshot beside the AOF, and which of the two is up to date.
     pub fn rival(&self) -> Result<Option<(Source, Latest)>, String> {
         let Some(name) = &self.snapshot else {
@@ -345,14 +375,8 @@ pub(super) fn of_file(path: &Path) -> Result<Source, String> {
         return of_manifest(path)?.ok_or_else(empty);
     }
     if has_extension(path, "rdb") || parts::configured_name(path) != path {
-        let files = parts::set_of(path);
-        if let Some(missing) = files.iter().find(|file| !file.is_file()) {
-            log::warn!(
-                "Warning: '{}' is missing, so only one part of the snapshot is read.",
-                missing.display()
-            );
-            return Ok(Source::Snapshot(vec![path.to_owned()]));
-        }
+        let mut files = parts::set_of(path);
+        files.retain(|file| file == path || file.is_file()); // `defects::of_names` reports the missing ones
         return Ok(Source::Snapshot(files));
     }
     // Under another name, a file must begin like an AOF. An empty one is what a failed backup leaves.
@@ -445,7 +469,10 @@ fn aof_below(dir: &Path, others: &mut Vec<PathBuf>) -> Result<Option<Source>, St
 pub fn snapshot_names(dir: &Path) -> Vec<PathBuf> {
     let mut files = entries(dir);
     files.retain(|file| {
-        file.is_file() && !has_extension(file, "aof") && !name_of(file).contains(PRESERVED)
+        let is_copy = [PRESERVED, BEFORE_FIX]
+            .iter()
+            .any(|word| name_of(file).contains(word));
+        file.is_file() && !has_extension(file, "aof") && !is_copy
     });
     files.retain(|file| has_extension(file, "rdb") || Origin::of(&RealDisk, file).second.is_some());
     files.sort_by_cached_key(|file| std::cmp::Reverse(Origin::of(&RealDisk, file).second));
@@ -480,9 +507,21 @@ fn snapshot(name: &Path) -> Result<Option<Source>, String> {
             file.display()
         ));
     }
+    let second_of = |file: &PathBuf| Origin::of(&RealDisk, file).second;
     for file in parts::all(name).iter().filter(|file| !files.contains(file)) {
+        if let Some(missing) = parts::set_of(file).iter().find(|part| !part.is_file())
+            && let Some(older) = files
+                .first()
+                .filter(|older| second_of(older) <= second_of(file))
+        {
+            return Err(format!(
+                "The latest snapshot is incomplete: '{}' is missing. To read the one before it, give its path, '{}'.",
+                missing.display(),
+                older.display()
+            ));
+        }
         log::warn!(
-            "Warning: '{}' is not read: it belongs to an older or incomplete snapshot.",
+            "Warning: '{}' is not read: it belongs to an older snapshot.",
             file.display()
         );
     }
@@ -506,6 +545,16 @@ fn places_of(logs: &Path, prefix: &str) -> Places {
     }
 }
 
+/// The AOF in the same directory whose manifest lists `file`.
+pub(super) fn aof_listing(file: &Path) -> Option<Source> {
+    let directory = directory_of(file);
+    let is_listed = |listed: &PathBuf| listed.file_name() == file.file_name();
+    manifests_in(directory)
+        .iter()
+        .filter_map(|manifest| of_manifest(manifest).ok()?)
+        .find(|aof| aof.files().iter().any(is_listed))
+}
+
 pub(super) fn manifests_in(directory: &Path) -> Vec<PathBuf> {
     let mut found = entries(directory);
     found.retain(|path| has_extension(path, "manifest"));
@@ -520,11 +569,11 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn has_extension(path: &Path, extension: &str) -> bool {
+pub(super) fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found == extension)
 }
 
-fn name_of(path: &Path) -> String {
+pub(super) fn name_of(path: &Path) -> String {
     path.file_name()
         .unwrap_or_default()
         .to_string_lossy()

@@ -785,11 +785,12 @@ fn a_snapshot_of_all_that_lies_there_is_made_without_touching_it() {
         &out,
         slotwise_store::persistence::compression::Compression::None,
         false,
+        crate::Partial::Refuse,
     )
     .unwrap();
     let other = Scratch::new();
     std::fs::rename(&out, other.path.join("dump.rdb")).unwrap();
-    let text = inspect::info(&other.path).unwrap();
+    let text = inspect::info(&other.path).unwrap().text;
     assert!(text.contains("snapshot, version 10"), "{text}");
     let places = choice::Places {
         dir: other.path.clone(),

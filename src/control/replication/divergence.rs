@@ -140,11 +140,8 @@ impl Replication {
             );
         }
         });
-        // A full sync in progress may lack the write. Online replicas receive it in the primary's stream.
-        let syncing = self
-            .replicas
-            .iter()
-            .filter(|replica| !replica.is_online() && !replica.facts.is_backup());
+        // A full sync or backup in progress may lack the write. Online replicas receive it in the primary's stream.
+        let syncing = self.replicas.iter().filter(|replica| !replica.is_online());
         let syncing: Vec<u32> = syncing.map(|replica| replica.place).collect();
         for place in syncing {
             self.replicas.close_replica(cx, &mut self.stream, place);

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use crate::check::{self, Findings};
-use slotwise_foundation::base::slot::SLOTS;
 
 use super::index;
 use super::verifier::verify;
@@ -19,12 +18,8 @@ pub fn check_cluster(backup: &Path) -> Result<Findings, String> {
         findings.stops_start |= loaded.stops_start;
         findings.lines.extend(loaded.lines);
     }
-    let slots = nodes.iter().flat_map(|node| &node.slots);
-    let assigned: usize = slots.map(ExactSizeIterator::len).sum();
-    if assigned < SLOTS {
-        findings.notes.push(format!(
-            "Only {assigned} of {SLOTS} hash slots are assigned to a node."
-        ));
-    }
+    findings.lines.extend(index::unassigned_slots(
+        nodes.iter().map(|node| &node.slots),
+    ));
     Ok(findings)
 }

@@ -6,9 +6,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::Partial;
 use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::data_file;
-use slotwise_foundation::base::slot::SLOTS;
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_store::persistence::compression::Compression;
 use slotwise_store::persistence::output_file::OutputFile;
@@ -44,6 +44,7 @@ pub fn back_up_cluster(
     access: &Access,
     out: &Path,
     compression: Compression,
+    partial: Partial,
     progress: &Progress,
 ) -> Result<Vec<(PathBuf, Summary)>, String> {
     if is_stream(out) {
@@ -60,14 +61,9 @@ pub fn back_up_cluster(
         ));
     }
     let primaries = survey(seed, access)?;
-    let served: usize = primaries
-        .iter()
-        .flat_map(|it| &it.slots)
-        .map(|it| it.len())
-        .sum();
-    if served < SLOTS {
-        log::warn!("Warning: only {served} of {SLOTS} hash slots are assigned to a node.");
-    }
+    partial.accept(
+        index::unassigned_slots(primaries.iter().map(|primary| &primary.slots)).as_slice(),
+    )?;
     data_file::create_directories(out)
         .map_err(|error| format!("Can't create '{}': {error}", out.display()))?;
     let outcome = write(seed, access, &primaries, out, compression, progress);

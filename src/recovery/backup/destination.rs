@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use crate::export::{Names, lock, refuse_if_open};
 use crate::inspect::snapshot_names;
+use crate::source::has_extension;
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::base::data_file;
 use slotwise_foundation::base::sort::ColdSort;
@@ -306,8 +307,4 @@ fn refuse_unattributed_aof(directory: &Path, snapshot: &Path, source: &Path) -> 
         }
     }
     Ok(())
-}
-
-pub(super) fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|found| found == extension)
 }

@@ -44,6 +44,13 @@ impl Node {
     }
 }
 
+/// The defect of a backup whose nodes, with these slots, are not a whole cluster.
+pub(super) fn unassigned_slots<'a>(slots: impl Iterator<Item = &'a Slots>) -> Option<String> {
+    let assigned: usize = slots.flatten().map(ExactSizeIterator::len).sum();
+    (assigned < SLOTS)
+        .then(|| format!("Only {assigned} of {SLOTS} hash slots are assigned to a node."))
+}
+
 /// Whether a directory is a cluster backup, complete or not.
 pub fn is_cluster_backup(directory: &Path) -> bool {
     let (has_index, has_snapshot) = (

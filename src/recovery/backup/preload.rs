@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::Partial;
 use slotwise_foundation::config::Config;
 
 use super::index::is_cluster_backup;
@@ -18,17 +19,21 @@ pub fn preload(config: &Config) -> Result<(), String> {
         return Err(failed("name a snapshot, an AOF or its manifest".to_owned()));
     }
     log::info!("Restoring the preload-file '{path}'");
+    // As in Redis, a replica may start from a backup, and serves it until its first full sync.
+    let mut config = config.clone();
+    config.replicaof = None;
     let options = RestoreOptions {
         point: None,
         node: None,
         settings: Settings {
             server: Some(ServerConfig {
-                config: config.clone(),
+                config,
                 is_dir_known: true,
             }),
             ..Settings::default()
         },
         force: true,
+        partial: Partial::Refuse,
     };
     for restored in restore(Path::new(path), &options).map_err(failed)? {
         for (old, new) in restored.moved {

@@ -7,12 +7,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::history::{self, Point};
-use crate::{export, inspect};
+use crate::source::has_extension;
+use crate::{Partial, defects, export, inspect};
 use slotwise_store::persistence::output_file::OutputFile;
 use slotwise_store::persistence::parts;
 use slotwise_store::persistence::streams::is_stream;
 
-use super::destination::{Destination, has_extension};
+use super::destination::Destination;
 use super::index;
 use super::settings::Settings;
 use super::verifier::{Summary, verify};
@@ -28,6 +29,8 @@ pub struct RestoreOptions {
     pub settings: Settings,
     /// Move existing data files aside.
     pub force: bool,
+    /// What to do if the source lacks data.
+    pub partial: Partial,
 }
 
 /// A restored data directory.
@@ -51,6 +54,12 @@ pub struct Restored {
 pub fn restore(source: &Path, options: &RestoreOptions) -> Result<Vec<Restored>, String> {
     let settings = &options.settings;
     let out = settings.directory()?;
+    if settings
+        .config()
+        .is_some_and(|config| config.replicaof.is_some())
+    {
+        return Err("The configuration has 'replicaof', so the primary's data would replace the restored data. Restore the backup on the primary, or remove that directive.".to_owned());
+    }
     if !is_stream(source) {
         fs::metadata(source)
             .map_err(|error| format!("Can't read '{}': {error}", source.display()))?;
@@ -70,24 +79,16 @@ pub fn restore(source: &Path, options: &RestoreOptions) -> Result<Vec<Restored>,
         Destination::claim(out, &[&target], settings.config(), source, options.force)?;
     let mut output = destination.create(&target)?;
     let (keys, databases) = if let Some(point) = &options.point {
-        let written = history::write_snapshot(source, point, &mut output)?;
+        let written = history::write_snapshot(source, point, &mut output, options.partial)?;
         (written.keys, written.databases)
     } else if is_stream(source) || is_single_snapshot(source) {
         let summary = copy(source, &mut output)?;
         (summary.keys, summary.databases as usize)
     } else {
-        let written = export::merge_into(source, &mut output)?;
+        let written = export::merge_into(source, &mut output, options.partial)?;
         (written.keys, written.databases)
     };
     settings.check_databases(databases)?;
-    if settings
-        .config()
-        .is_some_and(|config| config.replicaof.is_some())
-    {
-        log::warn!(
-            "Warning: the configuration has 'replicaof', so the primary's data will replace the restored data."
-        );
-    }
     Ok(vec![Restored {
         directory: out.to_owned(),
         snapshot_name,
@@ -104,16 +105,15 @@ fn is_single_snapshot(path: &Path) -> bool {
         && !has_extension(path, "aof")
         && !has_extension(path, "manifest")
         && parts::configured_name(path) == path
+        && !defects::is_fragment(path)
 }
 
 /// Copies a snapshot and verifies it.
 fn copy(source: &Path, output: &mut OutputFile) -> Result<Summary, String> {
     let summary = verify(source, Some(output))?;
-    if summary.was_unchecked {
-        // Without a checksum, only decoding can reveal a corrupt value.
-        inspect::readable(output.path())
-            .map_err(|why| format!("'{}' is not a valid snapshot: {why}", source.display()))?;
-    }
+    // Only decoding reveals a value that a server cannot load, such as one of an unknown module.
+    inspect::readable(output.path())
+        .map_err(|why| format!("'{}' is not a valid snapshot: {why}", source.display()))?;
     Ok(summary)
 }
 
@@ -127,6 +127,9 @@ fn restore_cluster(
     }
     let (settings, nodes) = (&options.settings, index::read_partial(backup)?);
     settings.check_cluster(nodes.len(), options.node.is_some())?;
+    options
+        .partial
+        .accept(index::unassigned_slots(nodes.iter().map(|node| &node.slots)).as_slice())?;
     let chosen: Vec<(usize, PathBuf)> = match options.node {
         Some(number) if (1..=nodes.len()).contains(&number) => vec![(number, out.to_owned())],
         Some(number) => {

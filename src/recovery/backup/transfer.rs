@@ -18,13 +18,14 @@ use super::progress::Progress;
 use super::verifier::{Summary, Verifier};
 
 /// Writes a verified snapshot of the server at `address` to `out`, a file or a stream. An existing file is replaced only
-/// with `replace`, and only when the new one is complete.
+/// with `replace`, and only when the new one is complete. A node of a cluster is refused unless `is_one_node_wanted`.
 pub fn back_up(
     address: &Address,
     access: &Access,
     out: &Path,
     compression: Compression,
     replace: bool,
+    is_one_node_wanted: bool,
     progress: &Progress,
 ) -> Result<Summary, String> {
     if out.is_dir() && !is_stream(out) {
@@ -38,10 +39,10 @@ pub fn back_up(
     let mut output = OutputFile::open(out)?.compressed(compression);
     let mut connection = Connection::open(address, access)?;
     let info = connection.call(&[b"INFO"])?;
-    if info.lines().any(|line| line == "cluster_enabled:1") {
-        log::warn!(
-            "Warning: {address} is a cluster node, and only its keys are backed up. Use --cluster for all primaries."
-        );
+    if !is_one_node_wanted && info.lines().any(|line| line == "cluster_enabled:1") {
+        return Err(format!(
+            "{address} is a cluster node, so it may have only a part of the keys. Use --cluster to back up all primaries, or --single-node for this node alone."
+        ));
     }
     let summary = receive(connection, &info, &mut output, progress)?;
     let _locks = claim_snapshot(out, replace)?; // a file or a server may have appeared meanwhile
@@ -56,6 +57,13 @@ pub(super) fn receive(
     output: &mut OutputFile,
     progress: &Progress,
 ) -> Result<Summary, String> {
+    // A replica that diverges from now on refuses or aborts the full sync itself.
+    if info.lines().any(|line| line == "replica_diverged:1") {
+        return Err(format!(
+            "{} is a replica that has diverged, so its data differs from its primary's. Back up the primary, or wait for a full sync.",
+            connection.address
+        ));
+    }
     let mut output = Verifier::new(
         Some(output),
         format!("The data from {}", connection.address),

@@ -52,24 +52,30 @@ impl fmt::Display for Entry {
     }
 }
 
-/// Shows `visit` the matching commands of the AOF at `path`, including retained files, oldest first.
+/// Shows `visit` the matching commands of the AOF at `path`, including retained files, oldest first. Unless `visit` stops it,
+/// returns the defects because of which the list may lack commands.
 pub fn list(
     path: &Path,
     filter: &Filter,
     visit: impl FnMut(Entry) -> ControlFlow<()>,
-) -> Result<(), String> {
-    with_segments(path, |segments| list_in(segments, filter, visit))
+) -> Result<Vec<String>, String> {
+    with_segments(path, |segments, mut defects| {
+        if list_in(segments, filter, visit)?.is_break() {
+            return Ok(Vec::new());
+        }
+        for segment in segments.iter().filter(|segment| filter.covers(segment)) {
+            defects.extend(segment.defects()?);
+        }
+        Ok(defects)
+    })
 }
 
 pub(super) fn list_in(
     segments: &[Segment],
     filter: &Filter,
     mut visit: impl FnMut(Entry) -> ControlFlow<()>,
-) -> Result<(), Halt> {
-    for segment in segments {
-        if (segment.end_ms.zip(filter.since_ms)).is_some_and(|(end, since)| end < since) {
-            continue;
-        }
+) -> Result<ControlFlow<()>, Halt> {
+    for segment in segments.iter().filter(|segment| filter.covers(segment)) {
         for generation in segment.generations()? {
             let mut logs = Vec::new();
             for shard in 0..generation.shards() {
@@ -85,13 +91,13 @@ pub(super) fn list_in(
                 };
                 let (head, cursor) = &mut logs[shard];
                 if head.take().is_some_and(|entry| visit(entry).is_break()) {
-                    return Ok(());
+                    return Ok(ControlFlow::Break(()));
                 }
                 *head = next_match(&generation, shard, cursor, filter)?;
             }
         }
     }
-    Ok(())
+    Ok(ControlFlow::Continue(()))
 }
 
 fn next_match(
@@ -122,6 +128,14 @@ fn next_match(
 }
 
 impl Filter {
+    /// Whether a segment is recent enough to have matching commands.
+    fn covers(&self, segment: &Segment) -> bool {
+        segment
+            .end_ms
+            .zip(self.since_ms)
+            .is_none_or(|(end, since)| end >= since)
+    }
+
     fn matches(&self, context: &Context, args: &Args<'_>) -> bool {
         let time = context.unix_ms();
         let is_named = |name: &String| is_logged_form(args.get(0), name);

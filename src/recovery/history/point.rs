@@ -9,8 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::export::{Written, write_loaded};
+use crate::judge::{Ending, judge};
 use crate::own::{Bound, read_journal, recover_until};
-use crate::{Halt, functions, in_parallel};
+use crate::{Halt, Partial, defects, functions, in_parallel};
 use slotwise_script::Scripts;
 use slotwise_store::persistence::Status;
 use slotwise_store::persistence::aof::annotation::TransactionMark;
@@ -41,9 +42,18 @@ struct Located<'a> {
 }
 
 /// Writes the data set of the AOF at `path`, as it was at `point`, into the snapshot `out`.
-pub fn write_snapshot(path: &Path, point: &Point, out: &mut OutputFile) -> Result<Written, String> {
+pub fn write_snapshot(
+    path: &Path,
+    point: &Point,
+    out: &mut OutputFile,
+    partial: Partial,
+) -> Result<Written, String> {
     let config = crate::tool::config();
-    let (source, (mut keyspace, changes)) = with_segments(path, |segments| {
+    let (source, mut keyspace, changes) = with_segments(path, |segments, unreadable| {
+        // Each segment loads without the others, so these matter only if the point is not found.
+        for defect in unreadable {
+            log::warn!("Warning: {defect}");
+        }
         let located = match point {
             Point::Time(time) => locate_time(segments, *time)?,
             Point::Before(id) if id.contains(':') => locate_command(segments, id)?,
@@ -52,12 +62,49 @@ pub fn write_snapshot(path: &Path, point: &Point, out: &mut OutputFile) -> Resul
         let directory = &located.segment.directory;
         let generations = &located.segment.manifest.generations[..=located.generation];
         let journal = read_journal(directory, &located.segment.manifest)?;
-        let loaded = recover_until(directory, generations, &journal, &located.bound, &config)?;
-        Ok((directory.clone(), loaded))
+        let (keyspace, changes, failed_commands) =
+            recover_until(directory, generations, &journal, &located.bound, &config)?;
+        let mut defects = defects_before(&located)?;
+        defects.extend(defects::failed_commands(failed_commands));
+        partial.accept(&defects).map_err(Halt::Fatal)?;
+        Ok((directory.clone(), keyspace, changes))
     })?;
     let scripts = Arc::new(Scripts::default());
     functions::apply(&changes, &scripts)?;
     write_loaded(&mut keyspace, &scripts, &source, out)
+}
+
+/// One defect for each log that has lost its end before the point, while other logs go on.
+fn defects_before(located: &Located<'_>) -> Result<Vec<String>, Halt> {
+    let mut defects = Vec::new();
+    let generations = located.segment.generations()?;
+    for (at, generation) in generations[..=located.generation].iter().enumerate() {
+        if !generation.is_closed {
+            continue;
+        }
+        let judged = match judge(&generation.logs, Ending::Synced, &Status::default()) {
+            Ok(judged) => judged,
+            // The logs have been loaded up to the point, so the corruption comes after it.
+            Err(Halt::Malformed { .. }) => continue,
+            Err(halt) => return Err(halt),
+        };
+        let needed = match at == located.generation {
+            true => located.bound.positions.clone(),
+            false => generation.logs.all(),
+        };
+        for (shard, (end, is_whole)) in judged.ends.iter().enumerate() {
+            let path = &generation.logs.incrementals(shard)[end.file];
+            if !is_whole && needed[shard] >= *end {
+                defects.push(defects::truncation(path, end.offset));
+            } else if judged.verdict.keep[shard] < needed[shard].min(*end) {
+                defects.push(format!(
+                    "{}: another log has lost its part of a transaction in this one",
+                    path.display()
+                ));
+            }
+        }
+    }
+    Ok(defects)
 }
 
 fn for_each_log<R: Send>(
@@ -152,7 +199,7 @@ fn only_id_of(segments: &[Segment], name: &str) -> Result<String, Halt> {
         ..Filter::default()
     };
     let mut found = Vec::new();
-    list_in(segments, &filter, |entry| {
+    let _ = list_in(segments, &filter, |entry| {
         found.push(entry);
         match found.len() {
             1 => ControlFlow::Continue(()),

@@ -10,11 +10,14 @@ use super::point::bound_at;
 use super::segment::{Segment, segments_in, with_segments};
 use super::time::format_time;
 
-/// The periods of the AOF at `path`, as text.
-pub fn describe_range(path: &Path) -> Result<String, String> {
-    Ok(match &with_segments(path, ranges_of)?[..] {
-        [] => "none, because no write has a time".to_owned(),
-        ranges => format_ranges(ranges),
+/// The periods of the AOF at `path`, as text, and a defect for each retained segment that is unreadable.
+pub fn describe_range(path: &Path) -> Result<(String, Vec<String>), String> {
+    with_segments(path, |segments, unreadable| {
+        let text = match &ranges_of(segments)?[..] {
+            [] => "none, because no write has a time".to_owned(),
+            ranges => format_ranges(ranges),
+        };
+        Ok((text, unreadable))
     })
 }
 
@@ -22,7 +25,7 @@ pub fn describe_range(path: &Path) -> Result<String, String> {
 pub fn recoverable_since(directory: &Path, prefix: &str) -> Option<i64> {
     let mut manifest = own_manifest(&directory.join(manifest::name_of(prefix))).ok()??;
     manifest.has_journal = false; // a copy of it in memory would evict keys
-    let segments = segments_in(directory, manifest, Some(i64::MAX)).ok()?;
+    let (segments, _) = segments_in(directory, manifest, Some(i64::MAX)).ok()?;
     let (start, end) = ranges_of(&segments).ok()?.pop()?;
     (end == i64::MAX).then_some(start)
 }

@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::Halt;
 use crate::choice::own_manifest;
 use crate::judge::{Ending, judge};
 use crate::own::{Logs, read_journal};
 use crate::source::{Found, Source, cannot_read};
+use crate::{Halt, defects};
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_store::persistence::Status;
 use slotwise_store::persistence::aof::hold::is_held;
@@ -35,6 +35,8 @@ pub(super) struct Segment {
 pub(super) struct Readable<'a> {
     pub logs: Logs<'a>,
     ends: Vec<Position>,
+    /// The server has finished writing the logs, so an incomplete end is damage, and not a write that was never acknowledged.
+    pub is_closed: bool,
 }
 
 /// The time of a generation's first append.
@@ -91,9 +93,20 @@ impl Segment {
             } else {
                 logs.all()
             };
-            readable.push(Readable { logs, ends });
+            let is_closed = !logs.is_last || self.manifest.boot.is_empty() && !is_live;
+            readable.push(Readable {
+                logs,
+                ends,
+                is_closed,
+            });
         }
         Ok(readable)
+    }
+
+    /// What its logs lack.
+    pub fn defects(&self) -> Result<Vec<String>, Halt> {
+        let path = self.directory.join(self.manifest.name());
+        defects::of_logs(&Source::Own(path, self.manifest.clone())).map_err(Halt::Fatal)
     }
 
     /// The earliest time for which the data set is known, given the segment's `generations`.
@@ -132,10 +145,10 @@ impl Segment {
     }
 }
 
-/// Calls `work` with the segments of the AOF at `path`, oldest first.
+/// Calls `work` with the segments of the AOF at `path`, oldest first, and with a defect for each retained one that is unreadable.
 pub(super) fn with_segments<T>(
     path: &Path,
-    work: impl FnOnce(&[Segment]) -> Result<T, Halt>,
+    work: impl FnOnce(&[Segment], Vec<String>) -> Result<T, Halt>,
 ) -> Result<T, String> {
     // Before the manifest is read: it lists every file that was written up to now.
     let now_ms = unix_ms();
@@ -149,8 +162,9 @@ pub(super) fn with_segments<T>(
         ));
     };
     let directory = directory_of(&manifest_path);
-    let segments = segments_in(directory, manifest.clone(), is_live.then_some(now_ms))?;
-    work(&segments).map_err(|halt| {
+    let (segments, unreadable) =
+        segments_in(directory, manifest.clone(), is_live.then_some(now_ms))?;
+    work(&segments, unreadable).map_err(|halt| {
         let latest = own_manifest(&manifest_path).ok().flatten();
         let was_rewritten =
             is_live && latest.is_some_and(|it| it.generations != manifest.generations);
@@ -164,12 +178,13 @@ pub(super) fn with_segments<T>(
     })
 }
 
-/// The retained segments in an AOF directory, and then that of its current `manifest`, which ends at `end_ms`.
+/// The retained segments in an AOF directory, and then that of its current `manifest`, which ends at `end_ms`. Also returns a
+/// defect for each retained one that is unreadable.
 pub(super) fn segments_in(
     directory: &Path,
     manifest: Manifest,
     end_ms: Option<i64>,
-) -> Result<Vec<Segment>, String> {
+) -> Result<(Vec<Segment>, Vec<String>), String> {
     let prefix = manifest.prefix().unwrap_or_default().to_owned();
     let mut segments: Vec<Segment> = Vec::new();
     let mut add = |directory: &Path, manifest: Manifest, end_ms| {
@@ -181,16 +196,18 @@ pub(super) fn segments_in(
             end_ms,
         });
     };
+    let mut unreadable = Vec::new();
     let retained = retention::list(directory, &prefix);
     for one in retained.map_err(|error| cannot_read(directory, &error))? {
         match own_manifest(&one.directory.join(manifest::name_of(&prefix))) {
             Ok(Some(manifest)) => add(&one.directory, manifest, Some(one.end_ms)),
-            Ok(None) => log::warn!("Warning: '{}' has no manifest.", one.directory.display()),
-            Err(text) => log::warn!("Warning: {text}"),
+            Ok(None) if !one.directory.exists() => {} // a running server has just removed it
+            Ok(None) => unreadable.push(format!("'{}' has no manifest", one.directory.display())),
+            Err(text) => unreadable.push(text),
         }
     }
     add(directory, manifest, end_ms);
-    Ok(segments)
+    Ok((segments, unreadable))
 }
 
 /// The part of a command ID that names its file: generation, shard and sequence. It stays the same when the file is retained.

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::context::Context;
 use crate::replication::Replication;
-use crate::replication::replicas::replica::{Replica, Replicas, Stage};
+use crate::replication::replicas::replica::{Replicas, Stage};
 use crate::replication::replicas::stream::ReplicationStream;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_shard::replication::SyncRequest;
@@ -146,8 +146,7 @@ impl Replication {
                 }
             }
         }
-        let is_backup = |replica: &Replica| replica.facts.is_backup();
-        if cx.has_diverged() && !self.replicas.get(place).is_some_and(is_backup) {
+        if cx.has_diverged() {
             return Err(ErrorReply::SYNC_FROM_DIVERGED);
         }
         status.syncs_full.fetch_add(1, Relaxed);
