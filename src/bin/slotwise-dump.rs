@@ -668,10 +668,11 @@ fn describe(written: &Written) -> String {
 }
 
 /// Checks without the warnings of recovery, which describe changes that a check does not make.
-fn check_quietly(path: &Path) -> Result<check::Findings, String> {
+fn check_quietly(path: &Path, is_locked: bool) -> Result<check::Findings, String> {
     log::set_max_level(log::LevelFilter::Error);
     let findings = match backup::is_cluster_backup(path) {
         true => backup::check_cluster(path),
+        false if is_locked => check::check_locked(path),
         false => check::check(path),
     };
     log::set_max_level(log::LevelFilter::Warn);
@@ -690,7 +691,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         }
         Vec::new()
     };
-    let findings = check_quietly(path)?;
+    let findings = check_quietly(path, matches.get_flag("fix"))?;
     for note in &findings.notes {
         outln!("Note: {note}");
     }
@@ -743,7 +744,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
     for copy in copies {
         outln!("Backup: {}", copy.display());
     }
-    let after = check_quietly(path)?;
+    let after = check_quietly(path, true)?;
     if !after.is_clean() {
         let verdict = match after.stops_start {
             true => "A server still cannot start with these files.",

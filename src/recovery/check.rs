@@ -22,8 +22,8 @@ use slotwise_store::persistence::Status;
 use slotwise_store::persistence::aof::dropped;
 use slotwise_store::persistence::aof::hold::{Held, hold_for_repair};
 use slotwise_store::persistence::aof::journal::Replay;
-use slotwise_store::persistence::aof::manifest::Manifest;
-use slotwise_store::persistence::file::directory_of;
+use slotwise_store::persistence::aof::manifest::{Durability, Manifest};
+use slotwise_store::persistence::file::{Disk, RealDisk, directory_of};
 use slotwise_store::persistence::output_file::OutputFile;
 
 use super::choice::own_manifest;
@@ -32,7 +32,7 @@ use super::foreign::log_corrupt_tail;
 use super::judge::{Ending, Judged, judge, judge_damaged};
 use super::own::{Logs, failed, note_truncation, read_journal};
 use super::rebuild::lost_manifest;
-use super::source::{Found, Latest, Source, aof_listing, databases_used};
+use super::source::{Found, Latest, Source, aof_listing, databases_used, has_extension, name_of};
 use super::{Halt, defects, inspect};
 
 /// Follows the name of a file in that of the copy which a repair makes.
@@ -92,6 +92,12 @@ impl Mend {
                 )
             })
             .collect();
+        if self.journal.truncates() || !self.journal.problems.is_empty() {
+            lines.push(
+                "complete the logs from the journal as far as possible, and drop the rest"
+                    .to_owned(),
+            );
+        }
         if !self.dropped.is_empty() {
             lines.push("remove the generations after the corruption from the manifest".to_owned());
         }
@@ -291,12 +297,18 @@ pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
 
 /// Checks the files at a path.
 pub fn check(path: &Path) -> Result<Findings, String> {
+    check_files(path, is_live(path))
+}
+
+/// The same for a caller that holds the [`lock`], which would otherwise look like that of a running server.
+pub fn check_locked(path: &Path) -> Result<Findings, String> {
+    check_files(path, false)
+}
+
+fn check_files(path: &Path, is_live: bool) -> Result<Findings, String> {
     let (found, is_rebuilt) = find(path)?;
     // This precedes the load, during which a running server may stop.
-    let of_live_logs = found
-        .source
-        .is_live()
-        .then(|| defects::of_logs(&found.source));
+    let of_live_logs = is_live.then(|| defects::of_logs(&found.source));
     let loaded = found.source.load().map(|(data, _)| {
         let databases = databases_used(&data.keyspaces[0]);
         (databases, defects::of_load(&found.source, &data))
@@ -419,6 +431,21 @@ fn unreadable(files: &[PathBuf]) -> Vec<String> {
     files.iter().filter_map(problem).collect()
 }
 
+/// Whether the numbers of the appends have a gap in the logs of a server that has stopped cleanly. That reveals a log that is empty, or
+/// ends between two commands. Startup does not look for this.
+fn has_lost_whole_appends(set: &Logs<'_>, status: &Status) -> Result<bool, Halt> {
+    // Startup and repairs leave such gaps when they truncate a log.
+    let is_saved_end =
+        |file: &PathBuf| has_extension(file, "dropped") || name_of(file).contains(BEFORE_FIX);
+    let was_truncated = RealDisk
+        .list(set.directory)
+        .is_ok_and(|files| files.iter().any(is_saved_end));
+    if was_truncated || set.generation.shards == 1 {
+        return Ok(false);
+    }
+    Ok(judge(set, Ending::Crash(Durability::Always), status)?.may_lack_appends)
+}
+
 /// One line for each log that ends within a command or transaction, and is not corrupt before that.
 fn truncations(set: &Logs<'_>, judged: &Judged) -> Vec<String> {
     let mut lines = Vec::new();
@@ -493,6 +520,14 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
             }
             continue;
         }
+        let seems_complete =
+            starts && manifest.boot.is_empty() && judged.ends.iter().all(|(_, is_whole)| *is_whole);
+        if seems_complete && has_lost_whole_appends(&set, &status)? {
+            findings.lines.push(format!(
+                "{}: the logs lack writes, so one of them has been shortened or replaced. Restore the directory from a backup",
+                directory.display()
+            ));
+        }
         let mut is_broken = !judged.damaged.is_empty()
             || !starts && judged.may_lack_appends
             || !set.is_last && judged.verdict.steps_dropped > 0;
@@ -552,7 +587,9 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
         // Corrupt files come last, so that an interrupted repair still stops startup.
         cuts.cold_sort_by_key(|(path, _)| is_damaged(path));
         all_cuts.extend(cuts);
-        if !all_cuts.is_empty() || is_broken || set.is_last && journal.truncates() {
+        let lacks_journal = set.is_last && !journal.problems.is_empty();
+        if !all_cuts.is_empty() || is_broken || lacks_journal || set.is_last && journal.truncates()
+        {
             let (kept, dropped) =
                 manifest
                     .generations
@@ -575,7 +612,7 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
                 path: path.to_owned(),
                 cuts: all_cuts.clone(),
                 journal: journal.clone(),
-                loses_writes: is_broken,
+                loses_writes: is_broken || lacks_journal,
                 is_rebuilt: false,
                 manifest,
                 dropped: dropped.filter(|file| file.is_file()).collect(),

@@ -127,9 +127,6 @@ fn restore_cluster(
     }
     let (settings, nodes) = (&options.settings, index::read_partial(backup)?);
     settings.check_cluster(nodes.len(), options.node.is_some())?;
-    options
-        .partial
-        .accept(index::unassigned_slots(nodes.iter().map(|node| &node.slots)).as_slice())?;
     let chosen: Vec<(usize, PathBuf)> = match options.node {
         Some(number) if (1..=nodes.len()).contains(&number) => vec![(number, out.to_owned())],
         Some(number) => {
@@ -142,6 +139,8 @@ fn restore_cluster(
             .map(|number| (number, out.join(format!("node-{number}"))))
             .collect(),
     };
+    let unassigned = index::unassigned_slots(nodes.iter().map(|node| &node.slots));
+    options.partial.accept(unassigned.as_slice())?;
     if fs::canonicalize(out).ok() == fs::canonicalize(backup).ok() {
         return Err(format!(
             "'{}' is the backup itself: restore into another directory",

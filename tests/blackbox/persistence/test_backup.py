@@ -284,7 +284,6 @@ def test_backup_and_restore_of_a_cluster_keep_every_key(clusters, scratch):
     succeeds(*command)
     assert sum(node["keys"] for node in json.loads((saved / "cluster.json").read_text())["nodes"]) == 300
     assert "already exists" in fails(*command)
-    assert "--cluster" in succeeds("backup", "-p", nodes[0].port, scratch / "one.rdb").stderr
 
     succeeds(*command[:-1], scratch / "packed", "--compress", "zstd")
     assert (scratch / "packed/node-3.rdb.zst").exists() and "OK" in succeeds("check", scratch / "packed").stdout

@@ -51,7 +51,7 @@ def test_new_files_and_directories_keep_other_users_out(clusters, scratch, umask
     client.must("BACKUP", "START")
     wait_until(lambda: b"incrementing" in client.must("BACKUP", "STATUS"), 20, "the backup's base")
     client.must("BACKUP", "SEAL")
-    succeeds("backup", "-p", node.port, scratch / "one.rdb")
+    succeeds("backup", "--single-node", "-p", node.port, scratch / "one.rdb")
     succeeds("backup", "-p", node.port, "--cluster", scratch / "new/cluster")
     succeeds("merge", scratch / "one.rdb", scratch / "merged.rdb")
     succeeds("restore", scratch / "one.rdb", scratch / "restored")
