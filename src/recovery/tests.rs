@@ -649,7 +649,8 @@ fn a_check_says_what_a_start_does_and_a_repair_costs_what_was_written_last() {
                 "{what}, {shards} shards: {:?}",
                 found.lines
             );
-            assert_eq!(found.is_clean(), lost_max == 0, "{what}: {:?}", found.lines);
+            let is_intact = lost_max == 0 && !logs[hit].ends_with(&[0]);
+            assert_eq!(found.is_clean(), is_intact, "{what}: {:?}", found.lines);
             if !starts {
                 assert!(start(&scratch.path, 2).is_err(), "{what}, {shards} shards");
                 found.mend.expect("it can be mended").apply().unwrap();

@@ -86,7 +86,7 @@ def comparison(servers, seed):
             shutil.copytree(source.path, place.path, dirs_exist_ok=True)
             DAMAGES[name](Path(place.path) / path.relative_to(source.path), draw)
             before = contents(place)
-            done = tool("check", place.path)
+            done = tool("check", place.path, "--allow-partial")
             what = f"{path.name}, {name}"
             assert contents(place) == before, f"{what}: check changed a file"
             verdicts.append(starts(servers, place))
@@ -94,7 +94,7 @@ def comparison(servers, seed):
             if not verdicts[-1] and (is_repairable or "--fix would" in done.stdout):
                 done = tool("check", place.path, "--fix", "--yes")
                 assert done.returncode == 0 or not is_repairable, f"{what}: {done}"
-                assert (done.returncode == 0) == starts(servers, place), f"{what}: startup disagrees with {done}"
+                assert (done.returncode == 0 or "can start now" in done.stderr) == starts(servers, place), f"{what}: startup disagrees with {done}"
                 left = contents(place).values()
                 lost = [file.name for file, data in before.items() if file.suffix == ".aof" and data not in left]
                 assert not lost, f"{what}: no copy of {lost} is left"
@@ -171,7 +171,7 @@ def test_a_kill_at_each_stage_of_a_rewrite_loses_nothing(servers, shards, fsync)
             last = listed(place)[-1]
             append(current if current in listed(place) and not last.stat().st_size else last, TORN)
             done = tool("check", place.path)
-            assert done.returncode == 0 and "A server can start" in done.stdout, f"{name}: {done}"
+            assert done.returncode == 1 and "A server can start" in done.stdout, f"{name}: {done}"
             server = start(servers, place, *arguments)
             assert server.client().must("DEBUG", "DIGEST") == digest, f"{name}, {shards} shards, {fsync}: the data differ"
         killed(server)
@@ -313,7 +313,7 @@ def test_check_reports_the_writes_that_replay_drops(tail, text):
     with Place() as place:
         Path(place.path, "appendonly.aof").write_bytes(encode("SET", "k", "text") + tail)
         done = tool("check", place.path)
-        assert done.returncode == 0 and text in done.stdout and "A server can start" in done.stdout, str(done)
+        assert done.returncode == 1 and text in done.stdout and "A server can start" in done.stdout, str(done)
 
 
 def test_export_names_the_redis_version_that_reads_it(servers):

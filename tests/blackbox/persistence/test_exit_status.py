@@ -11,6 +11,7 @@ from pathlib import Path
 import cluster_kit
 import pytest
 from persistence_kit import AOF, HOLD_US, fails, files, info, instant, kill, rewritten, succeeds, tool
+from power_kit import lose_power
 from process_kit import repeating
 from replication_kit import NO_LPUSH
 from support import ROOT, default_slotwise, encode, wait_until
@@ -191,6 +192,24 @@ def test_a_missing_journal_fails_until_it_is_repaired(servers, scratch):
     is_not_converted(data, scratch, "journal")
     succeeds("check", data, "--fix", "--yes")
     servers.slotwise(*AOF, "--dir", str(data), "--aof-load-truncated", "no").start().stop()
+
+
+@pytest.mark.shards(1, 4)
+@pytest.mark.parametrize("fsync", ["everysec", "always"])
+def test_a_power_failure_is_a_problem_only_if_it_has_damaged_the_logs(servers, scratch, shards, fsync):
+    with servers.slotwise(*AOF, "--appendfsync", fsync, shards=shards) as server, server.client() as client:
+        for turn in range(20):
+            client.must("MSET", *(word for key in "abcdefgh" for word in (key, turn)))
+            if turn == 10:
+                client.must("WAITAOF", 1, 0, 0)
+        lose_power(server)
+        is_healthy(server.dir, scratch)
+        if fsync == "everysec":  # otherwise the journal completes the log
+            log = Path(files(server.dir, "*.incr.aof")[0])
+            os.truncate(log, log.read_bytes().rindex(b"18\r\n") + 1)
+            fails("check", server.dir)
+            succeeds("check", server.dir, "--fix", "--yes")
+            is_healthy(server.dir, scratch)
 
 
 def test_one_file_of_an_aof_does_not_pass_for_its_data(servers, scratch):

@@ -519,7 +519,7 @@ def test_corruption_at_the_end_of_a_log_loses_few_keys(servers):
                 shutil.copytree(place.path, other.path, dirs_exist_ok=True)
                 directory = os.path.join(other.path, "appendonlydir")
                 open(os.path.join(directory, logs[-1]), "wb").write(damaged)
-                done = tool("check", directory)
+                done = tool("check", directory, "--allow-partial")
                 if done.returncode != 0:
                     refused(servers, other)
                     done = tool("check", directory, "--fix", "--yes")
@@ -583,7 +583,7 @@ def test_slotwise_dump_repairs_a_corrupt_log_and_keeps_a_copy(servers):
         whole = open(path, "rb").read()
         open(path, "wb").write(whole[:-5])
         done = tool("check", directory)
-        assert done.returncode == 0 and "truncated in" in done.stdout and "A server can start" in done.stdout, str(done)
+        assert done.returncode == 1 and "truncated in" in done.stdout and "A server can start" in done.stdout, str(done)
         middle = whole.index(b"\r\n*", len(whole) * 2 // 3) + 2
         open(path, "wb").write(whole[:middle] + b"?" + whole[middle + 1:])
         done = tool("check", directory)
