@@ -46,6 +46,7 @@ impl Core {
             && !self.cx.pause.is_on()
             && !self.cx.cron.has_idle_client
             && !self.clients.suspended.has(Awaited::Memory)
+            && self.clients.connections.append_gates.is_empty()
             && self.migrations.is_idle()
             && self.clients.connections.len() <= IDLE_CRON_CONNECTIONS
             && self.cx.shard.is_some()

@@ -21,6 +21,7 @@ use crate::clients::monitor::monitor_ended;
 use crate::clients::tls::send_close_notify;
 use crate::context::Context;
 use crate::core::Core;
+use crate::output::append_gates::AppendGates;
 use crate::persistence::slow_disk::DiskStall;
 use crate::request::long_input::{free_orphans, resume_reading};
 use crate::transaction::multi::forget_watches;
@@ -45,6 +46,8 @@ pub(crate) struct Connections {
     detached: usize,
     /// Tells whether those that wait are held up by the AOF.
     pub disk_stall: DiskStall,
+    /// Those whose replies wait for a failed append.
+    pub append_gates: AppendGates,
 
     pub spare_buffers: SpareBuffers,
     /// The sockets of replicas that this core watches, each with a place for its token.

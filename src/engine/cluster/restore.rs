@@ -71,7 +71,7 @@ impl Core {
             connection.client.reply_mode = ReplyMode::Skip;
         }
         connection.commands += 1;
-        connection.has_written = true;
+        self.cx.note_change(connection, true);
         let step = ShardsTask::Restore(command, OwnedArgs::copy_of(args), restoring);
         self.run_exclusive(connection, vec![owner as u16], step);
         Some(match connection.state.is_waiting() {

@@ -145,6 +145,9 @@ pub struct Connection {
     pub corked_until_ms: Option<i64>,
     /// It has run commands that may have changed data since `written` was determined.
     pub has_written: bool,
+    /// It has begun a command that may change data, and that has not passed the append gate (`output/append_gates.rs`). The number is
+    /// that of the first outage of the AOF that can have affected the command.
+    pub unanswered_write: Option<u32>,
     /// The position of its last change, as determined by WAIT and WAITAOF.
     pub written: Written,
     /// The memory that its core has counted for it, and the size class.
@@ -186,6 +189,8 @@ impl AwaitedGates {
     pub const REPLICAS: AwaitedGates = AwaitedGates(4);
     /// The journal has not committed that data.
     pub const JOURNAL: AwaitedGates = AwaitedGates(8);
+    /// An append of that data has failed.
+    pub const APPEND: AwaitedGates = AwaitedGates(16);
 
     /// Whether the connection waits for any gate.
     #[inline]
@@ -400,6 +405,7 @@ impl Connection {
             sent: Sent::default(),
             corked_until_ms: None,
             has_written: false,
+            unanswered_write: None,
             written: Written::default(),
             counted: Counted::default(),
             pacing: Pacing::default(),

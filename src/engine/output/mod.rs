@@ -7,13 +7,14 @@
 //! everything that it must follow has left.** That holds for reads as well, because a GET can reveal another client's write.
 //!
 //! A condition that holds output is called a *gate*. Gates hold output, never a shard: the shards keep executing other requests. There are
-//! five kinds of gates. Each kind has its own condition, and output leaves when it has passed all gates that apply. A gate can also hold
+//! six kinds of gates. Each kind has its own condition, and output leaves when it has passed all gates that apply. A gate can also hold
 //! what would reveal the same writes by another way, such as an acknowledgement to another core or the values that MIGRATE sends.
 //!
 //! | Gate | Applies | Opens when | File |
 //! |---|---|---|---|
 //! | disk gate | while an AOF is on a slow disk, or after a split transaction | the log data is written, and all shards have logged that transaction | `disk_gates.rs` |
 //! | journal gate | with `appendfsync always` | the journal has synced the writes, so that its *watermark* has passed them | `journal_gates.rs` |
+//! | append gate | to writes, while an append to the AOF is failing | all logs have stored what they had kept | `append_gates.rs` |
 //! | commit gate | in lossless mode | the in-sync replicas have the writes, and the primary's lease is valid | `commit_gates.rs` |
 //! | push gate | to requests that cause messages or invalidations | the receivers' cores have sent those pushes | `push_acks.rs` |
 //! | subscription gate | to requests that change tracking or subscriptions | all shards know the change | `confirmations.rs` |
@@ -62,10 +63,12 @@
 //! - `disk_gates.rs`: disk gates. `round.rs` tracks whether they are in use, `gate_list.rs` opens them in a safe order, and
 //!   `unaffected.rs` finds the replies that need not wait for them
 //! - `journal_gates.rs`: journal gates
+//! - `append_gates.rs`: append gates
 //! - `commit_gates.rs`: commit gates. `dependencies.rs` finds out which writes a reply depends on
 //! - `push_acks.rs`: push gates
 //! - `confirmations.rs`: subscription gates
 
+pub(crate) mod append_gates;
 pub(crate) mod commit_gates;
 mod confirmations;
 mod dependencies;

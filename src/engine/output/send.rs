@@ -12,6 +12,7 @@ use crate::clients::Clients;
 use crate::clients::connections::Connections;
 use crate::context::Context;
 use crate::core::Core;
+use crate::output::append_gates::confirm_writes;
 use crate::output::commit_gates::GateMoment;
 use crate::request::long_input::free_orphans;
 
@@ -98,6 +99,7 @@ impl Connections {
         let now_ticks = ticks();
         let mut gate_moment: Option<GateMoment> = None;
         let uses_journal = cx.uses_journal();
+        let outage = cx.append_outage();
         for (index, &place) in dirty.iter().enumerate() {
             if let Some(&next) = dirty.get(index + 1) {
                 self.prefetch(next);
@@ -123,9 +125,15 @@ impl Connections {
                 cx.poll_again(true);
             }
 
+            if outage.is_none() {
+                confirm_writes(&mut connection);
+            }
+
             if connection.output.can_send() && !connection.state.is_closed() {
                 if connection.state.is_detached() {
                     self.discard_output(cx, &mut connection);
+                } else if self.append_gates.holds(cx, &mut connection, outage) {
+                    // `append_gates_tick` puts the connection on the dirty list again.
                 } else if !cx.stopping && connection.is_corked(cx.clock.steady_ms()) {
                     // The client is blocked in WAIT. Its earlier replies are delayed briefly, so that one send can carry them all.
                     self.mark_dirty(&mut connection);

@@ -9,7 +9,7 @@
 //! opens when all its positions are reached (`output/disk_gates.rs`). `log/epoch.rs` schedules the regular syncs.
 //!
 //! With `appendfsync always` the journal takes the appends instead, and `output/journal_gates.rs` holds the replies. `log/policy.rs` switches
-//! between the two.
+//! between the two. While an append fails, `output/append_gates.rs` holds the replies to writes.
 
 mod epoch;
 mod policy;
@@ -88,6 +88,7 @@ impl Aof {
         if self.slow || !self.gates.is_empty() {
             self.disk_gates_tick(cx, clients);
         }
+        clients.append_gates_tick(cx);
         if cx.index == 0 && cx.config.has_bus() && cx.config.appendonly {
             self.position_tick(cx);
         }
@@ -273,7 +274,7 @@ impl Aof {
         }
         let failure = AppendFailure {
             errno: error.raw_os_error().unwrap_or(libc::EIO),
-            has_acknowledged_writes: log.has_unwritten_commands() || !shard.effects.is_empty(),
+            has_visible_writes: log.has_unwritten_commands() || !shard.effects.is_empty(),
         };
         let event = Event::AppendFailed(Appender::Log(shard.index), failure);
         cx.server.persistence.log.health.report(event);
@@ -430,6 +431,7 @@ impl Aof {
             }
         }
         self.open_gates(cx, clients);
+        clients.append_gates_tick(cx);
     }
 }
 

@@ -331,7 +331,9 @@ impl Exchange {
         batch.requests += items.len() as u64;
         let writes = batch.writes();
         cx.count_requests(connection, items.len());
-        connection.has_written |= writes;
+        if writes {
+            cx.note_change(connection, false);
+        }
         if cx.journal_gates.is_on {
             let shards =
                 |it: &Item| match it.key == 0 || it.command.is_some_and(|it| it.follows_links) {

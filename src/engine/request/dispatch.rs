@@ -71,7 +71,10 @@ impl Core {
                     self.cx
                         .describe_reply(&mut connection.exposure, command, args, found.slot);
                 }
-                connection.has_written |= command.spec.flags.any(Flags::CHANGES);
+                if command.spec.flags.any(Flags::CHANGES) {
+                    let is_write = command.spec.flags.has(Flags::WRITE);
+                    self.cx.note_change(connection, is_write);
+                }
                 if let Run::Shard(handler) = command.spec.run {
                     args.caller.borrows = !is_muted;
                     args.caller.waits = !is_muted;

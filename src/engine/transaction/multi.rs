@@ -164,7 +164,7 @@ impl Core {
         let mut shown = Vec::new();
         monitor_lines(&self.cx, &mut shown, &connection.client, command, args);
         let begun = self.cx.clock.last();
-        connection.has_written = true;
+        self.cx.note_change(connection, false);
         let multi = connection.client.multi.take();
         let has = |flag| {
             multi

@@ -166,17 +166,17 @@ def test_an_aof_that_lacks_writes_without_a_reboot_yields(clusters, damage):
 
 @pytest.mark.parametrize("disk", ["fast", "slow"])
 def test_a_primary_that_is_killed_right_after_its_disk_has_filled_yields(clusters, disk):
-    primary, _ = nodes = group(clusters, *AOF)
+    primary, replica = nodes = group(clusters, *AOF)
     if disk == "slow":
         ask(primary, "DEBUG", "AOF-FLUSH-SLEEP", 200_000)
     write(primary, "old", 1)
     marker, value = Path(primary.dir, "appendonlydir", "slotwise.manifest.incomplete"), b"x" * 200_000
     wait_until(lambda: not marker.exists(), 20, "the files to count as complete")
     resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, (100_000, 100_000))
-    with primary.client() as client:
-        client.must("SET", "key", value)
-        assert marker.exists()
-        assert client.call("WAIT", 1, 0) == 1
+    with primary.client() as client, replica.client() as reader:
+        client.send("SET", "key", value)
+        reader.must("READONLY")
+        wait_until(lambda: marker.exists() and reader.call("GET", "key") == value, 20, "the marker, and the write to reach the replica")
     kill(primary)
     primary.start()
     assert served(nodes) == (1, value)
@@ -187,10 +187,12 @@ def test_an_aof_counts_as_complete_again_when_its_failed_append_has_succeeded(cl
     write(primary, "old", 1)
     limits = resource.prlimit(primary.pid, resource.RLIMIT_FSIZE)
     resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, (100_000, limits[1]))
-    assert ask(primary, "SET", "key", b"x" * 200_000) == b"OK"
     marker = Path(primary.dir, "appendonlydir", "slotwise.manifest.incomplete")
-    assert marker.exists()
-    resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, limits)
+    with primary.client() as client:
+        client.send("SET", "key", b"x" * 200_000)
+        wait_until(lambda: b"aof_last_write_status:err" in ask(primary, "INFO") and marker.exists(), 20, "the marker")
+        resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, limits)
+        assert client.read()[0].value() == b"OK"
     wait_until(lambda: not marker.exists(), 20, "the marker to be removed")
 
 

@@ -2,6 +2,7 @@
 
 import glob
 import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import programs
 import pytest
-from support import ROOT, default_slotwise, scratch_root, wait_until
+from support import ROOT, default_slotwise, readable, scratch_root, wait_until
 
 AOF = ("--appendonly", "yes")
 DEBUG = ("--enable-debug-command", "yes")
@@ -25,6 +26,8 @@ LOOSE = (
     "--list-max-listpack-size", "2", "--list-compress-depth", "1",
 )
 HOLD_US = 2_000_000_000  # a delay that outlasts any test
+#: The disk is "full" for every file that would grow beyond this size. Manifests and the server's log stay below it.
+FILE_BYTES_MAX = 60_000
 
 
 def unpack_release(manifest_version, directory):
@@ -124,6 +127,42 @@ def failing_fsync(server, scratch, *options):
             yield
         finally:
             tracer.kill()
+
+
+def set_full(server, is_full):
+    _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (FILE_BYTES_MAX if is_full else hard, hard))
+
+
+def large_value():
+    return os.urandom(FILE_BYTES_MAX + 10_000)
+
+
+def fail_append(server, *request):
+    """Sends a write that does not fit on the full disk, and returns the client that waits for its reply."""
+    def reports_error():
+        # With `appendfsync always`, an INFO that arrives with the write waits too.
+        with suppress(TimeoutError), server.client(timeout=1) as client:
+            return info(client, "aof_last_write_status") == "err"
+        return False
+
+    writer = server.client()
+    writer.send(*request)
+    wait_until(reports_error, 20, "the append to fail")
+    return writer
+
+
+def is_stored(writer, observer, *request):
+    """Sends a write. Returns False if its append has failed, so that its reply waits."""
+    writer.send(*request)
+    wait_until(lambda: readable(writer, 0.05) or info(observer, "aof_last_write_status") == "err", 20, "a reply or a failed append")
+    return readable(writer) and bool(writer.read())
+
+
+def terminate(server):
+    """SIGTERM. Returns the exit status."""
+    server.process.terminate()
+    return server.process.wait(60)
 
 
 def info(client, name):

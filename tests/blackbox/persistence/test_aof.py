@@ -8,7 +8,7 @@ import signal
 import time
 
 import pytest
-from persistence_kit import AOF, HOLD_US, files, info, kill, redis_check, refusal, rewritten, stall_rewrite, until_sigterm
+from persistence_kit import AOF, HOLD_US, files, info, is_stored, kill, redis_check, refusal, rewritten, stall_rewrite, until_sigterm
 from support import ErrorReply, readable, wait_until
 
 pytestmark = pytest.mark.shards(1, 4, "2-epoll", soak=(2,))
@@ -182,18 +182,16 @@ def test_a_full_disk_refuses_writes_until_there_is_room(servers, small_disk):
     directory = small_disk("3m")
     acknowledged = {}
     with run(servers, directory, *AOF) as server:
-        with server.client() as client:
+        with server.client() as client, server.client() as writer:
             ballast = os.path.join(directory, "ballast")
             with open(ballast, "wb") as file:
                 file.write(b"x" * (2 << 20))
-            refused = None
             for number in range(4000):
-                answer = client.call("SET", f"k{number}", b"v" * 1000)
-                if isinstance(answer, ErrorReply):
-                    refused = bytes(answer)
+                if not is_stored(writer, client, "SET", f"k{number}", b"v" * 1000):
                     break
                 acknowledged[f"k{number}"] = True
-            assert refused and refused.startswith(b"MISCONF Errors writing to the AOF file: No space left"), f"{refused}"
+            refused = client.call("SET", "refused", 1)
+            assert refused.startswith(b"MISCONF Errors writing to the AOF file: No space left"), f"{refused}"
             assert client.call("GET", "k0") == b"v" * 1000, "reading goes on"
             assert isinstance(client.call("PING"), ErrorReply), "PING tells"
             assert info(client, "aof_last_write_status") == "err", "and so does INFO"

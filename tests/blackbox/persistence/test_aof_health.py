@@ -2,32 +2,19 @@
 
 import contextlib
 import itertools
-import os
 import random
-import resource
 import time
 from pathlib import Path
 
 import programs
 import pytest
 from cluster_kit import key_in
-from persistence_kit import AOF, failing_fsync, files, info, kill, rewritten
+from persistence_kit import AOF, FILE_BYTES_MAX, fail_append, failing_fsync, files, info, kill, large_value, rewritten, set_full, terminate
 from support import wait_until
 from threshold_kit import clients_on_core
 
 KEYS = [key_in(slot) for slot in range(4)]
 OPTIONS = (*AOF, "--save", "", "--auto-aof-rewrite-percentage", "0")
-#: The disk is "full" for every file that would grow beyond this size. Manifests and the server's log stay below it.
-FILE_BYTES_MAX = 60_000
-
-
-def set_full(server, is_full):
-    _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (FILE_BYTES_MAX if is_full else hard, hard))
-
-
-def large_value():
-    return os.urandom(FILE_BYTES_MAX + 10_000)
 
 
 def fail_rewrite(client):
@@ -41,11 +28,6 @@ def wait_for_writes(client):
     wait_until(lambda: client.call("SET", "probe", 1) == b"OK", 20, "writes to resume")
 
 
-def terminate(server):
-    server.process.terminate()
-    return server.process.wait(60)
-
-
 @pytest.mark.shards(1, 4)
 @pytest.mark.parametrize("end", [kill, terminate])
 def test_writes_resume_without_a_rewrite_after_several_have_failed(servers, end):
@@ -53,7 +35,7 @@ def test_writes_resume_without_a_rewrite_after_several_have_failed(servers, end)
     client = server.client()
     value = large_value()
     set_full(server, True)
-    client.must("MSET", *(word for key in KEYS for word in (key, value)))
+    fail_append(server, "MSET", *(word for key in KEYS for word in (key, value)))
     for _ in range(4):
         fail_rewrite(client)
     assert client.call("SET", "refused", 1).startswith(b"MISCONF")
@@ -69,7 +51,7 @@ def test_automatic_rewrites_resume_when_a_full_disk_has_room_again(servers):
     server = servers.slotwise(*OPTIONS).start()
     client = server.client()
     set_full(server, True)
-    client.must("SET", "key", large_value())
+    fail_append(server, "SET", "key", large_value())
     for _ in range(6):  # the next automatic rewrite would now wait for eight minutes
         fail_rewrite(client)
     set_full(server, False)
@@ -84,8 +66,9 @@ def test_a_rewrite_stores_a_write_that_its_log_cannot_take(servers):
     client = server.client()
     compressible = b"x" * 2 * FILE_BYTES_MAX
     set_full(server, True)
-    client.must("APPEND", "key", compressible)
+    writer = fail_append(server, "APPEND", "key", compressible)
     client.must("BGREWRITEAOF")
+    assert writer.read()[0].value() == len(compressible)
     wait_for_writes(client)
     assert terminate(server) == 0
     assert server.start().client().must("GET", "key") == compressible
@@ -93,12 +76,12 @@ def test_a_rewrite_stores_a_write_that_its_log_cannot_take(servers):
 
 @pytest.mark.shards(1, 4)
 @pytest.mark.parametrize("has_room_again", [False, True])
-def test_a_shutdown_stores_an_acknowledged_write_or_says_that_it_could_not(servers, has_room_again):
+def test_a_shutdown_stores_a_failed_write_or_says_that_it_could_not(servers, has_room_again):
     server = servers.slotwise(*OPTIONS).start()
     client = server.client()
     client.must("SET", "earlier", 1)
     set_full(server, True)
-    client.must("SET", "last", large_value())
+    fail_append(server, "SET", "last", large_value())
     set_full(server, not has_room_again)
     assert terminate(server) == (0 if has_room_again else 1)
     assert ("could not be written to the AOF" in server.log_tail()) != has_room_again
@@ -113,7 +96,7 @@ def test_a_shutdown_retries_the_append_of_a_shard_that_is_lent(servers, key, has
     client = server.client()
     assert client.must("DEBUG", "STALL-SHARD", 3, 0) == b"OK"
     set_full(server, True)
-    client.must("SET", key, large_value())
+    fail_append(server, "SET", key, large_value())
     client.send("DEBUG", "STALL-SHARD", 3, 2)
     time.sleep(0.5)  # The next retry gathers the other shards, and waits for the stalled one.
     set_full(server, not has_room_again)
@@ -127,7 +110,7 @@ def test_a_shutdown_retries_the_append_of_a_shard_that_returns_after_its_core_ha
     with contextlib.ExitStack() as stack:
         [client] = clients_on_core(stack, server, 3, 1)
         set_full(server, True)
-        client.must("SET", KEYS[1], large_value())
+        fail_append(server, "SET", KEYS[1], large_value())
         for request in [("MULTI",), ("EXISTS", KEYS[1]), ("DEBUG", "STALL-SHARD", 3, 2)]:
             client.must(*request)
         client.send("EXEC")
@@ -139,11 +122,11 @@ def test_a_shutdown_retries_the_append_of_a_shard_that_returns_after_its_core_ha
 
 @pytest.mark.shards(1, 4)
 @pytest.mark.parametrize("has_room_again", [False, True])
-def test_turning_the_aof_off_stores_an_acknowledged_write_or_says_that_it_could_not(servers, has_room_again):
+def test_turning_the_aof_off_stores_a_failed_write_or_says_that_it_could_not(servers, has_room_again):
     server = servers.slotwise(*OPTIONS).start()
     client = server.client()
     set_full(server, True)
-    client.must("SET", "last", large_value())
+    fail_append(server, "SET", "last", large_value())
     set_full(server, not has_room_again)
     assert client.pipeline([("CONFIG", "SET", "appendonly", "no"), ("SET", "next", 1)]) == [b"OK", b"OK"]
     assert terminate(server) == 0
@@ -200,7 +183,10 @@ class Story:
         self.write(KEYS[0], large_value())  # no rewrite fits on the full disk
 
     def write(self, key, value):
-        is_accepted = self.client.call("SET", key, value) == b"OK"
+        is_accepted = False
+        # On a full disk the reply may wait.
+        with contextlib.suppress(TimeoutError), self.server.client(timeout=2 if self.is_full else 20) as client:
+            is_accepted = client.call("SET", key, value) == b"OK"
         if is_accepted:
             self.acknowledged[key] = value
         return is_accepted
@@ -211,8 +197,7 @@ class Story:
 
     def fail_append(self):
         self.fill_disk()
-        self.write(KEYS[1], large_value())
-        assert info(self.client, "aof_last_write_status") == "err"
+        fail_append(self.server, "SET", KEYS[1], large_value()).close()
 
     def fail_sync(self):
         log = Path(self.server.log_path)
@@ -238,7 +223,7 @@ class Story:
 
     def restart(self):
         status = terminate(self.server)
-        has_warned = "acknowledged writes" in self.server.log_tail(5)
+        has_warned = "The last " in self.server.log_tail(5)
         command = self.server.command
         if self.is_full:
             self.server.command = [programs.require("prlimit"), f"--fsize={FILE_BYTES_MAX}:", *command]

@@ -9,10 +9,10 @@ from pathlib import Path
 import programs
 import pytest
 from cluster_kit import key_in
-from persistence_kit import AOF, DEBUG, files, info, kill, rewritten, stall_rewrite, succeeds, unpack_release
+from persistence_kit import AOF, DEBUG, files, info, is_stored, kill, rewritten, stall_rewrite, succeeds, unpack_release
 from power_kit import edit_manifest, lose_power, manifest
 from process_kit import repeating
-from support import ErrorReply, encode, wait_until
+from support import encode, readable, wait_until
 
 # Epochs are 30 seconds apart, unless WAITAOF asks for one.
 RARE_EPOCHS = (*AOF, *DEBUG, "--appendfsync", "no")
@@ -186,9 +186,12 @@ def test_epochs_resume_when_a_full_disk_has_room_again(servers, small_disk):
     ballast.write_bytes(bytes(1 << 20))
     server = servers.slotwise(*RARE_EPOCHS, "--dir", directory).start()
     client = server.client()
-    count = next(turn for turn in itertools.count() if isinstance(client.call("RPUSH", KEYS[5], "x" * 10_000), ErrorReply))
-    assert client.must("WAITAOF", 1, 0, 200) == [0, 0]
+    writer = server.client()
+    count = next(turn for turn in itertools.count(1) if not is_stored(writer, client, "RPUSH", KEYS[5], "x" * 10_000))
+    writer.send("WAITAOF", 1, 0, 0)
+    assert not readable(writer, 0.2)
     ballast.unlink()
+    assert [writer.read()[0].value() for _ in range(2)] == [count, [1, 0]]
     sync(client)
     lose_power(server, directory)
     assert server.start().client().must("LLEN", KEYS[5]) == count

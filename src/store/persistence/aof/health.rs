@@ -1,5 +1,5 @@
 //! The health of the AOF: one state machine that decides whether writes are refused, when a rewrite is tried again, and whether a
-//! shutdown loses acknowledged writes.
+//! shutdown loses writes.
 //!
 //! The cores and the threads that use the disk only report [events](Event). The state has two independent parts:
 //!
@@ -76,8 +76,8 @@ pub enum Event {
 pub struct AppendFailure {
     /// The error of the system call.
     pub errno: i32,
-    /// Clients have been told that some of the unwritten changes were made.
-    pub has_acknowledged_writes: bool,
+    /// A shutdown would lose changes that readers may have seen.
+    pub has_visible_writes: bool,
 }
 
 /// The condition of the files. See the module documentation.
@@ -187,7 +187,7 @@ impl State {
 
     fn loss(&self) -> Option<Loss> {
         let mut failures = self.failing.values();
-        if let Some(failure) = failures.find(|failure| failure.has_acknowledged_writes) {
+        if let Some(failure) = failures.find(|failure| failure.has_visible_writes) {
             return Some(Loss::Unwritten(failure.errno));
         }
         match self.files {
@@ -219,10 +219,10 @@ impl Files {
     }
 }
 
-/// Why acknowledged writes would be missing after a restart.
+/// Why writes would be missing after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// They could not be appended, because of this errno.
+    /// They could not be appended, because of this errno. Their clients have got no reply.
     Unwritten(i32),
     /// Their fsync has failed with this errno.
     Unsynced(i32),
@@ -278,6 +278,9 @@ impl Summary {
 pub struct Health {
     state: Mutex<State>,
     summary: AtomicU32,
+    outages: AtomicU32,
+    /// The last outage that ended because the logs were turned off; zero for none.
+    abandoned_outage: AtomicU32,
 }
 
 impl Health {
@@ -292,6 +295,12 @@ impl Health {
         let mut state = self.state();
         let had_failures = !state.failing.is_empty();
         state.apply(event);
+        if state.summary().appends_fail() && !self.summary().appends_fail() {
+            self.outages.fetch_add(1, SeqCst);
+        }
+        if event == Event::TurnedOff && had_failures {
+            self.abandoned_outage.store(self.outages(), SeqCst);
+        }
         self.summary.store(state.summary().0, SeqCst);
         let has_recovered = had_failures && state.failing.is_empty();
         drop(state);
@@ -304,6 +313,16 @@ impl Health {
     #[inline]
     pub fn summary(&self) -> Summary {
         Summary(self.summary.load(SeqCst))
+    }
+
+    /// How often appends have begun to fail. While they fail, this is the number of the current outage.
+    pub fn outages(&self) -> u32 {
+        self.outages.load(SeqCst)
+    }
+
+    /// Whether the logs were turned off during this outage or a later one, which has dropped the writes that they had kept.
+    pub fn has_dropped_writes_since(&self, outage: u32) -> bool {
+        self.abandoned_outage.load(SeqCst) >= outage
     }
 
     /// Whether an automatic rewrite may begin. `is_complete` says that the files contain the whole data set.
@@ -323,7 +342,7 @@ impl Health {
         self.state().rewrite_failures
     }
 
-    /// Why acknowledged writes would be missing if the server ended now.
+    /// Why writes would be missing if the server ended now.
     pub fn loss(&self) -> Option<Loss> {
         self.state().loss()
     }

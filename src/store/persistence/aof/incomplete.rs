@@ -1,6 +1,6 @@
 //! Marks the AOF as incomplete at the moment when an append fails.
 //!
-//! Unless `appendfsync` is `always`, the writes of that append are still acknowledged. If the process then dies, only this marker tells the
+//! Unless `appendfsync` is `always`, the writes of that append still reach readers and replicas. If the process then dies, only this marker tells the
 //! next start that a replica may have more (`recovery/markers.rs`). It needs no fsync, since files are never trusted after a reboot.
 
 use std::path::PathBuf;

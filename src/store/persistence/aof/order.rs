@@ -166,7 +166,7 @@ impl Numbering {
         }
     }
 
-    /// After a failed write: the queued appends are acknowledged although they are not written. Later appends count them as in flight,
+    /// After a failed write: readers may see the queued appends although they are not written. Later appends count them as in flight,
     /// but must not claim to be independent of them.
     pub fn stop_listing_queued(&self) {
         for (_, ticket) in self.queued().iter_mut() {

@@ -222,7 +222,7 @@ impl Writer {
         if !queue.ended {
             let failure = AppendFailure {
                 errno,
-                has_acknowledged_writes: true,
+                has_visible_writes: true,
             };
             let event = Event::AppendFailed(Appender::Log(self.shard), failure);
             self.status.log.health.report(event);

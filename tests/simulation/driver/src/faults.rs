@@ -501,7 +501,7 @@ pub async fn restart(
 ) {
     let machine = world.machine(host);
     let has_synced_lately = || has_synced_lately(world, host);
-    // As in Redis, the writes that find a disk full are acknowledged. Lossless mode has them on a replica.
+    // The writes that find a disk full get no reply, but readers see them. Lossless mode has them on a replica.
     let has_unwritten = world.setup.mode != Mode::Lossless
         && with(|kernel| kernel.now) < machine.unwritten_until.get();
     let keeps_data = match (fault, world.setup.appendfsync) {

@@ -4,7 +4,7 @@ use super::*;
 
 const FULL: AppendFailure = AppendFailure {
     errno: libc::ENOSPC,
-    has_acknowledged_writes: true,
+    has_visible_writes: true,
 };
 
 /// What an operator or a client can cause.

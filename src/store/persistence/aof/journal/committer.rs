@@ -349,13 +349,13 @@ impl Committer {
             );
             std::process::exit(1);
         }
-        let has_acknowledged_writes = self.items.iter().any(|(_, item)| match item {
+        let has_visible_writes = self.items.iter().any(|(_, item)| match item {
             Item::Open(logs) => logs.iter().any(Handover::has_failed),
             _ => false,
         });
         let failure = AppendFailure {
             errno,
-            has_acknowledged_writes,
+            has_visible_writes,
         };
         let health = &self.status.log.health;
         health.report(Event::AppendFailed(Appender::Journal, failure));

@@ -39,7 +39,7 @@ impl Handover {
         Ok(())
     }
 
-    /// Whether some of the earlier appends could not be written. They were acknowledged under another policy.
+    /// Whether some of the earlier appends could not be written. They were made under another policy.
     pub fn has_failed(&self) -> bool {
         !self.failed.is_empty()
     }

@@ -79,7 +79,7 @@ impl Log {
         Ok(())
     }
 
-    /// After a failed write: no reply waits for what the log holds.
+    /// After a failed write: no read waits for what the log holds. The engine holds the replies to writes until the log has recovered.
     pub(super) fn give_up_unwritten(&self) {
         let mut previous = None;
         for piece in &self.unwritten {
