@@ -1,14 +1,18 @@
 //! Reports the data files that startup does not load, and protects the snapshots among them from the next save.
 //!
 //! As in Redis, `appendonly` decides between the AOF and the snapshot. The other one may be a restored backup, or hold later
-//! writes, so it is never skipped silently.
+//! writes, so it is never skipped silently. If it is known to be newer, the start is refused (`skipped/newer.rs`).
+
+mod newer;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use slotwise_foundation::config::Config;
 use slotwise_store::persistence::aof::manifest::Taken;
 use slotwise_store::persistence::aof::taken;
 use slotwise_store::persistence::{guard, parts};
+use slotwise_store::tier::Tiers;
 
 use super::choice::{Choice, Places, own_manifest};
 
@@ -24,6 +28,20 @@ pub struct Skipped {
 }
 
 impl Skipped {
+    /// An error if `appendonly` chooses the older of the server's own two data sets. Its text is for whoever started the server.
+    pub fn check_none_is_newer(
+        config: &Arc<Config>,
+        tiers: &Arc<Tiers>,
+        is_replica: bool,
+    ) -> Result<(), String> {
+        match newer::DataSets::find(config, tiers) {
+            Some(sets) if !config.appendonly => sets.check_aof_is_not_newer(),
+            // A crash during a full sync leaves the primary's snapshot beside the replica's old AOF. The replica then syncs again.
+            Some(sets) if !is_replica => sets.check_snapshot_is_not_newer(),
+            _ => Ok(()),
+        }
+    }
+
     /// For a server with `appendonly yes`. Must be called before the manifest is written again.
     pub fn with_aof(config: &Config, choice: &Choice) -> Skipped {
         let places = Places::of(config);
@@ -120,6 +138,13 @@ impl Skipped {
             return (Skipped::default(), Vec::new());
         }
         let path = places.snapshot_file();
+        for file in guard::kept_before_read_error(&path) {
+            log::warn!(
+                "An earlier shutdown has saved a snapshot without the keys that the disk tier could not read. The snapshot before it, \
+                 '{}', may have those keys. Delete that file when you no longer need it.",
+                file.display()
+            );
+        }
         let (covered, unloaded): (Vec<_>, _) = parts::all(&path).into_iter().partition(is_covered);
         guard::accept(&covered);
         (

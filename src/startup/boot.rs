@@ -24,6 +24,7 @@ use slotwise_foundation::config::{
     CommandLine, CompatVersion, Config, Invocation, Pin, Supervised,
 };
 use slotwise_io::ring::Backend;
+use slotwise_recovery::Skipped;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::Links;
 use slotwise_shard::pubsub::Tracking;
@@ -431,12 +432,15 @@ fn run(
     let _ = started.recv();
     slotwise_foundation::base::allocator::size_classes(); // otherwise the first INFO would add them to `used_memory`
     accounting::begin(shards);
-    let mut outcome = Ok(());
     log::info!("Server initialized");
-    if !snapshot.is_empty() {
+    let mut outcome = match &choice {
+        Some(Err(_)) => Ok(()), // that error is reported below
+        _ => Skipped::check_none_is_newer(&config, &server.persistence.tiers, is_replica),
+    };
+    if outcome.is_ok() && !snapshot.is_empty() {
         outcome = start::load(&snapshot, &config, &links, &server);
     }
-    if let Some(choice) = choice {
+    if let Some(choice) = choice.filter(|_| outcome.is_ok()) {
         outcome = choice.and_then(|choice| logs::start(choice, &config, &links, &server));
     }
     // Told to stop meanwhile, it has not got all of the data, and nobody may see that.

@@ -28,6 +28,7 @@ use slotwise_store::persistence::aof::set::{Set, boot_id, latest, settle_name};
 use slotwise_store::persistence::file::{Disk, RealDisk};
 use slotwise_store::persistence::loading::StartupData;
 use slotwise_store::persistence::position::Position;
+use slotwise_store::tier::unreadable;
 
 use super::recover;
 
@@ -313,13 +314,19 @@ pub(super) fn end(server: &ServerState) -> bool {
     log.trouble().is_none() && set.end().inspect_err(warn).is_ok()
 }
 
-/// After [`end`]: an error if acknowledged writes may be missing from the AOF. Its text is for the operator.
+/// After [`end`]: an error if acknowledged writes may be missing from the AOF or the final snapshot. Its text is for the operator.
 pub(super) fn check_nothing_is_lost(server: &ServerState) -> Result<(), String> {
     let status = &server.persistence;
+    if let keys @ 1.. = unreadable::left_out() {
+        return Err(format!(
+            "The final snapshot lacks {keys} keys whose values the disk tier could not read. All other keys are saved. Check the disk \
+             before you restart, and prefer the data of a replica if there is one."
+        ));
+    }
     let problem = match status.log.health.loss() {
         None => return Ok(()),
         Some(Loss::Unwritten(errno)) => format!(
-            "The last acknowledged writes could not be written to the AOF ({})",
+            "The last writes could not be written to the AOF ({}), so their clients got no reply",
             error_text(errno)
         ),
         Some(Loss::Unsynced(errno)) => format!(

@@ -18,6 +18,8 @@ use slotwise_foundation::base::clock::unix_ms;
 
 /// Separates the original name of a preserved file from the time.
 pub const PRESERVED: &str = ".not-loaded-";
+/// The same for the last snapshot before one that lacks unreadable values.
+const BEFORE_READ_ERROR: &str = ".before-read-error-";
 /// Preserved snapshots per `dbfilename`; older ones are removed. Two servers that save to one file would otherwise fill the
 /// disk.
 const PRESERVED_MAX: usize = 3;
@@ -87,11 +89,29 @@ pub(super) fn before_replacing(path: &Path, new: &[PathBuf]) {
 /// Gives `files`, which belong to the configured name `path`, names that no save replaces. A failure is only logged: saving the
 /// data being served comes first.
 pub fn preserve(path: &Path, files: &[PathBuf]) {
+    preserve_as(path, files, PRESERVED, "was never loaded by this server");
+}
+
+/// Preserves the present snapshot before it is replaced by one without the values that the disk tier cannot read.
+pub fn preserve_before_read_error(path: &Path) {
+    let reason = "may have values that the disk tier can't read";
+    preserve_as(path, &parts::all(path), BEFORE_READ_ERROR, reason);
+}
+
+/// The files that [`preserve_before_read_error`] has left, one of each snapshot.
+pub fn kept_before_read_error(path: &Path) -> Vec<PathBuf> {
+    let snapshots = preserved(path, BEFORE_READ_ERROR).into_values();
+    snapshots
+        .filter_map(|files| files.into_iter().min())
+        .collect()
+}
+
+fn preserve_as(path: &Path, files: &[PathBuf], infix: &str, reason: &str) {
     if files.is_empty() {
         return;
     }
     accept(files);
-    let earlier = preserved(path);
+    let earlier = preserved(path, infix);
     // A startup that keeps failing must not push out other copies.
     let linked: Vec<_> = earlier
         .values()
@@ -114,16 +134,16 @@ pub fn preserve(path: &Path, files: &[PathBuf]) {
         .keys()
         .next_back()
         .map_or(0, |last| last.saturating_add(1));
-    let suffix = format!("{PRESERVED}{}", unix_ms().max(unused));
+    let suffix = format!("{infix}{}", unix_ms().max(unused));
     for file in files {
         let name = file.display();
         match link_or_copy(file, &suffix) {
             Ok(()) => log::warn!(
-                "'{name}' was never loaded by this server, and saving replaces it. It is preserved as '{name}{suffix}'; delete \
+                "'{name}' {reason}, and saving replaces it. It is preserved as '{name}{suffix}'; delete \
                  that file if you do not need it."
             ),
             Err(error) => log::warn!(
-                "'{name}' was never loaded by this server, and saving replaces it. It could not be preserved: {error}"
+                "'{name}' {reason}, and saving replaces it. It could not be preserved: {error}"
             ),
         }
     }
@@ -142,10 +162,10 @@ fn link_or_copy(file: &Path, suffix: &str) -> io::Result<()> {
     RealDisk.sync_directory(directory_of(file))
 }
 
-/// The preserved files of a configured name, by time.
-fn preserved(path: &Path) -> BTreeMap<i64, Vec<PathBuf>> {
+/// The files of a configured name that were preserved with this infix, by time.
+fn preserved(path: &Path, infix: &str) -> BTreeMap<i64, Vec<PathBuf>> {
     let time_of = |file: &Path| {
-        let (name, time) = file.file_name()?.to_str()?.rsplit_once(PRESERVED)?;
+        let (name, time) = file.file_name()?.to_str()?.rsplit_once(infix)?;
         let belongs = parts::configured_name(Path::new(name)).file_name() == path.file_name();
         time.parse::<i64>().ok().filter(|_| belongs)
     };

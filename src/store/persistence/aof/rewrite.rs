@@ -141,7 +141,8 @@ fn prepare_files(status: &Status, config: &Config, shards: usize) -> io::Result<
     let mut set = status.log.lock_set();
     if let Some(set) = &mut *set {
         set.move_to(&directory)?;
-        if set.has_moved() {
+        // Snapshots that were saved while the logs were off are not recorded yet.
+        if set.has_moved() || !status.log.on.load(Relaxed) {
             set.lies_beside(taken::beside(config));
         }
         // After a failed fsync, rewrites are repeated every few seconds. Their files must not pile up in the manifest.
