@@ -1,11 +1,13 @@
 //! Loads the cold values of a request's keys before its handler runs, so that a read error fails it before any change.
 
 use super::keys::key_places;
-use super::table::Registered;
-use crate::spec::Behavior;
+use super::table::{Registered, is_exec};
+use crate::client::Client;
+use crate::spec::{Behavior, Flags};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_shard::{Shard, Shards};
+use slotwise_store::tier::unreadable;
 
 impl Registered {
     /// Whether a request needs the values of its keys.
@@ -17,6 +19,28 @@ impl Registered {
             Behavior::ReadsByOption => args.len() > 3 && args.iter_from(3).any(reads),
             _ => true,
         }
+    }
+
+    /// Whether a request is a write that only deletes or replaces keys whose values the disk tier cannot read, or flushes databases while
+    /// there are such keys. For EXEC, that must be true of all its writes.
+    #[cold]
+    pub fn removes_unreadable_values(&self, args: &Args<'_>, client: &Client) -> bool {
+        if let Some(multi) = client.multi.as_ref().filter(|_| is_exec(self)) {
+            return multi.queue.iter().all(|queued| {
+                let command = queued.command;
+                let args = queued.args.args(args.caller);
+                !command.spec.flags.any(Flags::CHANGES)
+                    || command.removes_unreadable_values(&args, client)
+            });
+        }
+        if matches!(self.spec.name, "FLUSHALL" | "FLUSHDB") {
+            return unreadable::has_reports();
+        }
+        let keys = self.distinct_keys(args);
+        self.spec.flags.has(Flags::WRITE)
+            && !self.needs_values(args)
+            && !keys.is_empty()
+            && keys.iter().all(|key| unreadable::is_reported(key.bytes))
     }
 
     /// Visits the declared keys of a request with a valid number of arguments.

@@ -3,6 +3,10 @@
 //! [`start_snapshot_scans`] serves everything that needs a point-in-time copy while the server keeps running:
 //! snapshot files, AOF bases and full syncs, each with its own [`Consumer`].
 
+mod at_shutdown;
+
+pub use at_shutdown::{FinalSave, save_finally};
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,8 +27,9 @@ use slotwise_store::persistence::background::{
 use slotwise_store::persistence::file::{Disk, Output, RealDisk};
 use slotwise_store::persistence::parts::Files;
 use slotwise_store::persistence::rdb::{Dialect, Newer};
-use slotwise_store::persistence::snapshot::{self, About, Header, StreamPlace};
+use slotwise_store::persistence::snapshot::{self, About, Header, StreamPlace, Unreadable};
 use slotwise_store::persistence::status::Purpose;
+use slotwise_store::tier::unreadable;
 
 /// The purpose and the format of a background snapshot.
 pub struct SnapshotOptions {
@@ -104,6 +109,7 @@ pub fn start_snapshot_scans(
         intents,
         header: header(
             now,
+            &config,
             &status,
             options.purpose == Purpose::Rewrite,
             shards.any().is_replica,
@@ -204,6 +210,7 @@ impl Consumer for WithOffset {
 
 fn header(
     now: i64,
+    config: &Config,
     status: &slotwise_store::persistence::Status,
     aof_base: bool,
     is_replica: bool,
@@ -212,7 +219,7 @@ fn header(
         now,
         used_memory: tikv_jemalloc_ctl::stats::allocated::read().unwrap_or(0) as u64,
         aof_base,
-        aof_enabled: (!aof_base).then(|| status.log.on.load(Relaxed)),
+        aof_enabled: (!aof_base).then_some(config.appendonly),
         functions: status.functions.sources(),
         stream: status.followed(),
         position: status.position.known(),
@@ -265,6 +272,7 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
         Box::new(files),
         move |ending| match ending {
             Ending::Done { bytes, at } => {
+                unreadable::forget_reports();
                 report.saved(*at, changes);
                 log::info!("DB saved on disk");
                 update_redis_aof(&saved_by, &report);
@@ -312,16 +320,25 @@ fn update_redis_aof(config: &Config, status: &slotwise_store::persistence::Statu
 /// Writes all shards into the configured file or files, while all clients wait. False if the disk failed; the reason is in the
 /// log.
 pub fn save_now(shards: &mut Shards<'_>) -> bool {
+    save_adjusted(shards, Unreadable::Fail, |_| {}).is_some()
+}
+
+/// The same with a header that `adjust` has changed. Returns the number of saved keys.
+fn save_adjusted(
+    shards: &mut Shards<'_>,
+    on_unreadable: Unreadable,
+    adjust: impl FnOnce(&mut Header),
+) -> Option<u64> {
     let any = shards.any();
     let (config, now, status) = (any.config.clone(), any.now, any.snapshots.clone());
     for shard in shards.iter_mut() {
         shard.keyspace.refresh_format_flags(FORMAT_CHECK_KEYS);
     }
     let place = mark(shards).and_then(|asked| asked.recv_timeout(OFFSET_TIMEOUT).ok());
-    let about = About {
+    let mut about = About {
         header: Header {
             stream: place.or_else(|| status.followed()),
-            ..header(now, &status, false, shards.any().is_replica)
+            ..header(now, &config, &status, false, shards.any().is_replica)
         },
         dialect: of_snapshots(&config),
         compress: config.rdbcompression,
@@ -330,33 +347,35 @@ pub fn save_now(shards: &mut Shards<'_>) -> bool {
         key_delay_us: u64::try_from(config.rdb_key_save_delay_us).unwrap_or(0),
         usage: &|entry| usage(entry, &config, now),
     };
+    adjust(&mut about.header);
     let path = config.dir.join(&config.dbfilename);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let mut keyspaces: Vec<_> = shards.iter().map(|shard| &shard.keyspace).collect();
     let written = match config.snapshot_files {
         slotwise_foundation::config::SnapshotFiles::One => {
             let mut files = Files::alone(disk, path.clone());
-            snapshot::save(&mut files, &[&keyspaces[..]], &about)
+            snapshot::save_with(&mut files, &[&keyspaces[..]], &about, on_unreadable)
         }
         slotwise_foundation::config::SnapshotFiles::PerShard => {
             keyspaces.cold_sort_by_key(|keyspace| keyspace.slot_at(0));
             let mut files = Files::set(disk, path.clone(), now, keyspaces.len());
             let each: Vec<_> = keyspaces.chunks(1).collect();
-            snapshot::save(&mut files, &each, &about)
+            snapshot::save_with(&mut files, &each, &about, on_unreadable)
         }
     };
     match written {
-        Ok(_) => {
+        Ok(keys) => {
+            unreadable::forget_reports();
             let changes = shards.iter().map(|shard| shard.effects.changes()).sum();
             status.saved(now, changes);
             log::info!("DB saved on disk");
             taken::record_snapshot(&config, &status.log);
             update_redis_aof(&config, &status);
-            true
+            Some(keys)
         }
         Err(error) => {
             log::warn!("Can't write the snapshot '{}': {error}", path.display());
-            false
+            None
         }
     }
 }

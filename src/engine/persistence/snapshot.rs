@@ -22,9 +22,11 @@ use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use slotwise_shard::saving::FinalSave;
 use slotwise_shard::{Shards, saving};
 use slotwise_store::persistence::snapshot::StreamPlace;
 use slotwise_store::persistence::status::Purpose;
+use slotwise_store::tier::unreadable;
 
 use crate::clients::connections::Connections;
 use crate::context::{Context, Held, shard_refs};
@@ -68,8 +70,8 @@ pub(crate) struct Saving {
     pub paused_at: Option<u64>,
     /// The scan needs a value that a worker uses.
     awaits_worker: bool,
-    /// The thread that writes the final snapshot of a cluster replica. It returns the shards, and whether it has succeeded.
-    final_save: Option<JoinHandle<(Held, bool)>>,
+    /// The thread that writes the final snapshot of a cluster replica. It returns the shards, and its result.
+    final_save: Option<JoinHandle<(Held, FinalSave)>>,
 }
 
 impl Saving {
@@ -155,6 +157,11 @@ impl Saving {
         let changes = status.unsaved(cx.server.observatory.sum(|core| core.changes.get()));
         let since = seconds - status.saved_steady_s.load(Relaxed);
         let may_try = !saves.has_failed() || seconds - saves.tried_at.load(Relaxed) > RETRY_S;
+        // Writes are refused until a save succeeds, which it does as soon as the unreadable keys are deleted.
+        due |= saves.has_failed()
+            && may_try
+            && !cx.config.save.is_empty()
+            && unreadable::has_reports();
         for &(after, least) in &cx.config.save {
             if !due && may_try && changes >= least && since > after as i64 {
                 log::info!("{least} changes in {after} seconds. Saving...");
@@ -299,7 +306,7 @@ impl Core {
         held: &mut Held,
         (from, ticket): Asker,
         force: bool,
-    ) -> Option<JoinHandle<(Held, bool)>> {
+    ) -> Option<JoinHandle<(Held, FinalSave)>> {
         let ask = CoreAsk::FinalSave {
             force,
             followed: None,
@@ -319,13 +326,14 @@ impl Core {
         Some(thread)
     }
 
-    fn end_final_save(&mut self, held: &mut Held, asker: Asker, saved: bool, force: bool) {
-        match (saved, force) {
-            (true, _) => {}
-            (false, true) => log::warn!("Error trying to save the DB. Exit anyway."),
-            (false, false) => log::warn!("Error trying to save the DB, can't exit."),
+    fn end_final_save(&mut self, held: &mut Held, asker: Asker, saved: FinalSave, force: bool) {
+        let has_failed = saved == FinalSave::Failed;
+        match (has_failed, force) {
+            (false, _) => {}
+            (true, true) => log::warn!("Error trying to save the DB. Exit anyway."),
+            (true, false) => log::warn!("Error trying to save the DB, can't exit."),
         }
-        let answer = if saved || force {
+        let answer = if !has_failed || force {
             // The replies of this iteration are still sent, and no core will have these shards again to log their writes.
             self.aof.flush_all(&mut self.cx, held);
             for shard in held.iter_mut() {
@@ -333,7 +341,7 @@ impl Core {
             }
             // The process ends, so the time to free them would be wasted.
             held.drain(..).for_each(std::mem::forget);
-            CoreAnswer::Count(usize::from(saved))
+            CoreAnswer::Count(usize::from(saved == FinalSave::Complete))
         } else {
             CoreAnswer::Failed(Vec::new())
         };
@@ -341,7 +349,7 @@ impl Core {
     }
 }
 
-fn save_held(held: &mut Held) -> bool {
+fn save_held(held: &mut Held) -> FinalSave {
     let count = held.len();
-    saving::save_now(&mut Shards::new(&mut shard_refs(held), count))
+    saving::save_finally(&mut Shards::new(&mut shard_refs(held), count))
 }

@@ -18,6 +18,7 @@ use slotwise_sentinel::HELLO_CHANNEL;
 use slotwise_shard::acl;
 use slotwise_shard::mesh::Fragment;
 use slotwise_shard::mesh::fragment::FragmentRequest;
+use slotwise_store::persistence::Trouble;
 
 use crate::clients::permissions::{check_again, note_refusal};
 use crate::cluster::slots::{Routing, route_by_slot};
@@ -74,7 +75,14 @@ pub(super) fn check(
     if cx.restrictions.out_of_memory && cx.scripting.scripts().is_denied_on_oom(command, args) {
         return refuse(ErrorReply::OUT_OF_MEMORY);
     }
-    admit::admit_now(command, client, cx.restrictions).map_err(Obstacle::Refused)?;
+    let mut restrictions = cx.restrictions;
+    if restrictions.trouble == Some(Trouble::Snapshot)
+        && cx.server.persistence.log.trouble().is_none()
+        && command.removes_unreadable_values(args, client)
+    {
+        restrictions.trouble = None; // only such a write lets the next snapshot succeed
+    }
+    admit::admit_now(command, client, restrictions).map_err(Obstacle::Refused)?;
     if cx.restrictions.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
         return refuse(busy_error(cx));
     }

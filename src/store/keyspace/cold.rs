@@ -62,7 +62,7 @@ fn load(key: &[u8], store: &Store, stub: &[u8]) -> Result<Loaded<Value>, ErrorRe
     Ok(decode(stub, bytes.map_err(ErrorReply::unreadable_value)?))
 }
 
-/// Explains a read error that has ended a scan.
+/// Reports a key that a scan could not read, and explains the error.
 pub fn unreadable(key: &[u8], error: io::Error) -> io::Error {
     report(key);
     io::Error::other(format!(
@@ -200,8 +200,10 @@ impl Keyspace {
     }
 
     /// Visits all entries of a database, with temporary copies in place of the cold ones. It blocks while they are read.
+    /// An unreadable value does not end the scan: all such keys are reported, and the first error is returned at the end.
     pub fn for_each_loaded(&self, db: usize, visit: &mut dyn FnMut(&KeyEntry)) -> io::Result<()> {
         let mut entries = self.entries(db).peekable();
+        let mut outcome = Ok(());
         while entries.peek().is_some() {
             let (mut cold, mut bytes) = (Vec::new(), 0);
             while bytes < READ_BATCH_BYTES
@@ -216,12 +218,12 @@ impl Keyspace {
                 }
             }
             for ((entry, record), bytes) in cold.iter().zip(read_all(cold.iter().map(|it| &it.1))) {
-                visit(&entry.with_loaded(decode(
-                    &record.stub,
-                    bytes.map_err(|it| unreadable(entry.key(), it))?,
-                )));
+                match bytes {
+                    Ok(bytes) => visit(&entry.with_loaded(decode(&record.stub, bytes))),
+                    Err(error) => outcome = outcome.and(Err(unreadable(entry.key(), error))),
+                }
             }
         }
-        Ok(())
+        outcome
     }
 }

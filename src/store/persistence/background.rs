@@ -633,6 +633,8 @@ struct Writing<'a> {
     next_line: u64,
     /// When it began to use the processor.
     working: Instant,
+    /// The first error of the disk tier. It fails the save at its end.
+    read_error: Option<io::Error>,
 }
 
 impl<'a> Writing<'a> {
@@ -649,6 +651,7 @@ impl<'a> Writing<'a> {
             targets: Vec::new(),
             next_line: PROGRESS_EVERY,
             working: Instant::now(),
+            read_error: None,
         }
     }
 
@@ -731,6 +734,9 @@ impl<'a> Writing<'a> {
         if self.feed.is_over() {
             return Ok(());
         }
+        if let Some(error) = self.read_error.take() {
+            return Err(error);
+        }
         for number in 0..self.outputs {
             assert!(!self.targets[number].is_open, "walks end between records");
             self.encoder.end();
@@ -778,7 +784,13 @@ impl<'a> Writing<'a> {
     fn take(&mut self, mut chunk: Chunk) -> io::Result<()> {
         self.encode(&mut chunk);
         self.encoder.out = chunk.bytes;
-        std::mem::take(&mut chunk.cold).write(&mut self.encoder)?;
+        if let Err(error) = std::mem::take(&mut chunk.cold).write(&mut self.encoder) {
+            // A save to disk goes on, so that the log names all unreadable keys. A replica or a backup must not get more data in vain.
+            if !matches!(self.plan.bound, Bound::Wait { headroom: 0, .. }) {
+                return Err(error);
+            }
+            self.read_error.get_or_insert(error);
+        }
         chunk.bytes = std::mem::take(&mut self.encoder.out);
         self.count(chunk.keys);
         let number = self.feed.output_of(chunk.shard);

@@ -70,16 +70,21 @@ impl ColdKeys {
         self.memory += self.value_bytes;
     }
 
-    /// Reads the values, and writes the records with their databases.
+    /// Reads the values, and writes the records with their databases. Returns the first error after all unreadable keys are reported.
     pub(super) fn write(mut self, writer: &mut Writer) -> io::Result<()> {
         if let Some(records) = self.unread() {
             self.set_values(read_all(records.iter()));
         }
         let mut selected = None;
+        let mut outcome = Ok(());
         for (key, bytes) in self.keys.iter().zip(self.values) {
-            let value = key
-                .format
-                .decode(bytes.map_err(|it| unreadable(&key.name, it))?);
+            let value = match bytes {
+                Ok(bytes) => key.format.decode(bytes),
+                Err(error) => {
+                    outcome = outcome.and(Err(unreadable(&key.name, error)));
+                    continue;
+                }
+            };
             if selected.replace(key.db) != Some(key.db) {
                 writer.database(key.db);
             }
@@ -91,6 +96,6 @@ impl ColdKeys {
             );
             writer.value(&value.payload(), |_| {});
         }
-        Ok(())
+        outcome
     }
 }

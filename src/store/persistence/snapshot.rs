@@ -60,6 +60,15 @@ impl Sink<'_> {
     }
 }
 
+/// What a save does about a value that the disk tier cannot read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreadable {
+    /// The save fails, after it has reported all such keys.
+    Fail,
+    /// The key is left out.
+    Skip,
+}
+
 /// Writes the shards of one server into files, each of which gets some of the keyspaces. Returns the number of keys. After an
 /// error nothing has changed.
 pub fn save(
@@ -67,11 +76,21 @@ pub fn save(
     keyspaces: &[&[&Keyspace]],
     about: &About<'_>,
 ) -> io::Result<u64> {
+    save_with(files, keyspaces, about, Unreadable::Fail)
+}
+
+/// Like [`save`], with a choice about unreadable values.
+pub fn save_with(
+    files: &mut dyn Consumer,
+    keyspaces: &[&[&Keyspace]],
+    about: &About<'_>,
+    unreadable: Unreadable,
+) -> io::Result<u64> {
     let written = count_at_once(|| {
         let mut keys = 0;
         for (number, keyspaces) in keyspaces.iter().enumerate() {
             let mut output = Syncing::new(files.open(number)?, about.incremental_sync);
-            keys += write(&mut output, keyspaces, about)?;
+            keys += write_with(&mut output, keyspaces, about, unreadable)?;
             output.sync()?;
         }
         files.commit()?;
@@ -88,6 +107,15 @@ pub fn write(
     output: &mut dyn Output,
     keyspaces: &[&Keyspace],
     about: &About<'_>,
+) -> io::Result<u64> {
+    write_with(output, keyspaces, about, Unreadable::Fail)
+}
+
+fn write_with(
+    output: &mut dyn Output,
+    keyspaces: &[&Keyspace],
+    about: &About<'_>,
+    unreadable: Unreadable,
 ) -> io::Result<u64> {
     let mut writer = Writer::new(about.compress)
         .speaking(about.dialect)
@@ -111,6 +139,7 @@ pub fn write(
     }
     let databases = keyspaces.first().map_or(0, |keyspace| keyspace.databases());
     let mut keys = 0;
+    let mut has_read_all = Ok(());
     for db in 0..databases {
         let of = |count: fn(&crate::keyspace::Db) -> usize| -> usize {
             keyspaces.iter().map(|one| count(one.db(db))).sum()
@@ -121,7 +150,7 @@ pub fn write(
         }
         writer.select(db, total, of(crate::keyspace::Db::expires));
         for keyspace in keyspaces {
-            keyspace.for_each_loaded(db, &mut |entry| {
+            let read = keyspace.for_each_loaded(db, &mut |entry| {
                 let payload = entry.payload();
                 writer.entry(
                     entry.key(),
@@ -134,11 +163,15 @@ pub fn write(
                 if about.key_delay_us > 0 {
                     std::thread::sleep(Duration::from_micros(about.key_delay_us));
                 }
-            })?;
+            });
+            has_read_all = has_read_all.and(read);
             if let Some(error) = sink.failed.take() {
                 return Err(error);
             }
         }
+    }
+    if unreadable == Unreadable::Fail {
+        has_read_all?;
     }
     writer.end();
     sink.spill(&mut writer.out, 0);
@@ -159,7 +192,7 @@ pub struct Header {
     pub used_memory: u64,
     /// It is the base of an append-only file.
     pub aof_base: bool,
-    /// Whether the server had `appendonly` on; `None` unless the file may become its snapshot.
+    /// Whether an AOF continues after this snapshot; `None` unless the file may become its snapshot.
     pub aof_enabled: Option<bool>,
     /// Sources of function libraries.
     pub functions: Vec<Vec<u8>>,
