@@ -34,6 +34,13 @@ groups:
           summary: "{{ $labels.instance }} failed to apply a write from its primary"
           description: "Do not promote this replica. Fix the cause in its log, then run CLIENT KILL TYPE master on it to force a full sync."
 
+      - alert: SlotwisePrimaryLostData
+        expr: slotwise_replica_safety_copy{job=~".*slotwise.*"} == 1 or slotwise_replica_safety_copy_failed{job=~".*slotwise.*"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The primary of {{ $labels.instance }} has returned with less data"
+          description: "The replica's log names its safety copy, or says why it has none. Restore that file as the runbook describes, or delete it."
+
       # No "for": the series ends when the primary drops the replica, after repl-timeout. SlotwiseReplicaLost then takes over.
       - alert: SlotwiseReplicaLagging
         expr: redis_connected_slave_lag_seconds{job=~".*slotwise.*", slave_state="online"} > 10

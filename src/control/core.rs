@@ -515,11 +515,17 @@ impl Control {
                     CoreAnswer::Each(vec![no_cluster(); asks.len()]),
                 ),
             },
-            ControlAsk::ReplicaOf { primary, client } => {
+            ControlAsk::ReplicaOf {
+                primary,
+                client,
+                is_sentinel,
+            } => {
                 let bus = self.bus.as_mut();
                 let answer = match bus.map(|bus| bus.admit_replica_of(primary.is_none())) {
                     Some(Err(error)) => CoreAnswer::Failed(error.as_bytes().to_vec()),
-                    _ => self.replication.replica_of(&mut self.cx, primary, &client),
+                    _ => self
+                        .replication
+                        .replica_of(&mut self.cx, primary, &client, is_sentinel),
                 };
                 self.cx.answer(from, ticket, answer);
             }

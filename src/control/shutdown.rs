@@ -438,6 +438,7 @@ pub(super) fn stop(cx: &mut Context, acceptor: &Acceptor, replication: &mut Repl
     if saves.cancel(Purpose::Snapshot) {
         log::warn!("There is a child saving an .rdb. Killing it!");
     }
+    saves.cancel(Purpose::SafetyCopy);
     // Close the listeners before the first client is disconnected, so that clients cannot connect again.
     acceptor.stop_listening();
     cx.server

@@ -31,6 +31,8 @@ pub struct Restrictions {
     pub read_only: bool,
     /// A replica without its primary, which must not show its data.
     pub stale: bool,
+    /// An empty replica that has not synced. It must not claim that keys do not exist.
+    pub unsynced: bool,
     /// A command with one of these flags may be refused: only for such a command are the restrictions checked one by one.
     pub refused: Flags,
     /// Some log is slow: reads note which unsaved changes their replies depend on.
@@ -199,6 +201,9 @@ pub fn admit_now(
     let asks = || !flags.has(Flags::LOADING) || queued(Flags::LOADING, false);
     if restrictions.loading && needs_data && asks() {
         return Err(Refusal::Error(ErrorReply::LOADING));
+    }
+    if restrictions.unsynced && (flags.has(Flags::READONLY) || queued(Flags::READONLY, true)) {
+        return Err(Refusal::Error(ErrorReply::NOT_SYNCED));
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::persistence::load::load_keys;
 use crate::persistence::snapshot::save_between;
-use crate::replication::full_sync::end_full_sync;
+use crate::replication::full_sync::{end_full_sync, save_safety_copy};
 use crate::request::long_input::resume_reading;
 use crate::request::pause::Pause;
 use crate::request::suspend::Continuation;
@@ -213,6 +213,7 @@ impl Core {
                 refuses,
                 done,
             } => self.begin_full_sync(empties, refuses, done),
+            CoreMessage::SaveSafetyCopy(done) => save_safety_copy(&mut self.cx, done),
             CoreMessage::EndCopy { whole, done } => end_full_sync(&mut self.cx, whole, done),
             CoreMessage::ReplicasHave {
                 place,
@@ -381,6 +382,7 @@ impl Core {
                 self.cx.refresh_home();
                 if self.cx.index == 0 {
                     self.cx.server.replication.reset_counts();
+                    self.cx.server.persistence.safety_copy().has_failed = false;
                     self.cx.server.scripts.reset_stats();
                     self.cx.tiers.stats.reset();
                 }

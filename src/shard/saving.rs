@@ -10,7 +10,7 @@ pub use at_shutdown::{FinalSave, save_finally};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
 use super::access::usage;
@@ -27,6 +27,7 @@ use slotwise_store::persistence::background::{
 use slotwise_store::persistence::file::{Disk, Output, RealDisk};
 use slotwise_store::persistence::parts::Files;
 use slotwise_store::persistence::rdb::{Dialect, Newer};
+use slotwise_store::persistence::safety_copy::SafetyCopyWriter;
 use slotwise_store::persistence::snapshot::{self, About, Header, StreamPlace, Unreadable};
 use slotwise_store::persistence::status::Purpose;
 use slotwise_store::tier::unreadable;
@@ -127,7 +128,7 @@ pub fn start_snapshot_scans(
         memory_limit,
         buffered: status.saves.buffered.clone(),
         bound: match options.purpose {
-            Purpose::Snapshot | Purpose::Rewrite => wait_beyond(0),
+            Purpose::Snapshot | Purpose::Rewrite | Purpose::SafetyCopy => wait_beyond(0),
             Purpose::Backup => wait_beyond(output_limit),
             Purpose::Sync => Bound::GiveUp(memory_limit.saturating_add(output_limit)),
         },
@@ -137,9 +138,10 @@ pub fn start_snapshot_scans(
         wake: status.saves.wake().unwrap_or(nobody),
     };
     let ended = status.clone();
+    let is_safety_copy = options.purpose == Purpose::SafetyCopy;
     let feed = background::start(plan, consumer, move |feed, ending| {
-        if matches!(ending, Ending::Done { .. }) {
-            // For any purpose: a disk-based full sync replaces the snapshot too.
+        if matches!(ending, Ending::Done { .. }) && !is_safety_copy {
+            // For any other purpose: a disk-based full sync replaces the snapshot too.
             taken::record_snapshot(&config, &ended.log);
         }
         on_end(&ending);
@@ -265,6 +267,7 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
         dialect: of_snapshots(&config),
     };
     let changes = shards.iter().map(|shard| shard.effects.changes()).sum();
+    let imports = status.imports.count();
     let (report, saved_by) = (status.clone(), config.clone());
     let begun = start_snapshot_scans(
         shards,
@@ -274,6 +277,7 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
             Ending::Done { bytes, at } => {
                 unreadable::forget_reports();
                 report.saved(*at, changes);
+                report.imports.set_saved(imports);
                 log::info!("DB saved on disk");
                 update_redis_aof(&saved_by, &report);
                 log::info!("Background saving terminated with success, {bytes} bytes");
@@ -299,6 +303,30 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
             saves.set_failed(true);
             false
         }
+    }
+}
+
+/// Begins to write a replica's safety copy in the background. `done` receives the outcome.
+pub fn begin_safety_copy(shards: &mut Shards<'_>, done: Sender<io::Result<()>>) {
+    let writer = SafetyCopyWriter::new(&shards.any().config);
+    let options = SnapshotOptions {
+        purpose: Purpose::SafetyCopy,
+        layout: Layout::Joined,
+        disk: Arc::new(RealDisk),
+        spill: writer.temporary.clone(),
+        dialect: Dialect::Redis,
+    };
+    let ended = done.clone();
+    let on_end = move |ending: &Ending| {
+        let outcome = match ending {
+            Ending::Done { .. } => Ok(()),
+            Ending::Failed(error) => Err(io::Error::other(error.to_string())),
+            Ending::Cancelled => Err(io::Error::other("the snapshot was aborted")),
+        };
+        let _ = ended.send(outcome); // the link may have ended
+    };
+    if let Err(error) = start_snapshot_scans(shards, options, Box::new(writer), on_end) {
+        let _ = done.send(Err(error));
     }
 }
 
@@ -368,6 +396,7 @@ fn save_adjusted(
             unreadable::forget_reports();
             let changes = shards.iter().map(|shard| shard.effects.changes()).sum();
             status.saved(now, changes);
+            status.imports.set_saved(status.imports.count());
             log::info!("DB saved on disk");
             taken::record_snapshot(&config, &status.log);
             update_redis_aof(&config, &status);

@@ -154,6 +154,9 @@ pub(super) fn start(
         false => StartupData::of(position, recovered.keys, is_complete),
     };
     server.persistence.set_startup_data(data, recovered.keys);
+    let was_torn = server.persistence.log.was_torn.load(Relaxed);
+    let is_intact = is_complete && !(was_repaired || had_lost_appends || was_torn);
+    (server.persistence.started_from_complete_aof).store(is_intact, Relaxed);
     let Recovered {
         manifest,
         mut keyspaces,

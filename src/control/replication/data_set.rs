@@ -27,6 +27,7 @@ impl Replication {
         self.stream.history.offset = offset;
         self.stream.backlog = Some(Backlog::new(offset + 1));
         self.upstream.cached_db = Some(db);
+        self.upstream.tracker.adopt(id, offset);
     }
 
     /// Deletes all keys of a replica that is being reset.
@@ -76,6 +77,7 @@ impl Replication {
             // The stream must hold what is written from the first command on, for these replicas.
             let cut = self.stream.cut_stream(cx, Streaming::On, None);
             self.replicas.full_syncs.beginning = Some((cut, begun));
+            self.replicas.report_due = true;
         }
     }
 }

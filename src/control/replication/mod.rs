@@ -54,6 +54,7 @@ impl Replication {
         let id = Replid::parse(cx.server.about.replid.as_bytes()).unwrap_or(Replid::NONE);
         let mut upstream = Upstream::default();
         upstream.begin_role(cx);
+        upstream::safety_copy::find_at_startup(cx);
         Replication {
             stream: ReplicationStream::new(History::new(id)),
             upstream,

@@ -15,6 +15,7 @@ use std::sync::mpsc;
 use crate::context::Context;
 use crate::replication::lossless::LinkPolicy;
 use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::upstream::lineage::LineageTracker;
 use crate::replication::upstream::link::Thread;
 use crate::replication::{Replicas, Replication};
 use slotwise_foundation::base::clock::steady_ms;
@@ -23,6 +24,7 @@ use slotwise_foundation::resp::ErrorReply;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
 use slotwise_shard::replication::handshake::ExpectedNode;
 use slotwise_shard::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
+use slotwise_shard::replication::provenance::ChosenBy;
 use slotwise_shard::replication::report::{LinkReport, LinkState, TransferReport};
 use slotwise_shard::replication::{Backlog, ChunkQueue, Replid, Standing, Streaming, SyncRequest};
 use slotwise_store::persistence::loading::Load;
@@ -56,6 +58,7 @@ pub(crate) struct Upstream {
     flushed: bool,
     /// Whether the link is up, and whether the data are the primary's.
     standing: Standing,
+    pub(super) tracker: LineageTracker,
     /// The next attempt asks the other end to become the primary of this one.
     failover: bool,
     /// The link's thread, which waits for the end of the old feed before it connects.
@@ -99,6 +102,7 @@ impl Upstream {
     pub fn begin_role(&mut self, cx: &Context) {
         self.primary = cx.config.replicaof.clone();
         self.standing = Standing::at_start();
+        self.tracker = LineageTracker::restore(&cx.config);
         let is_replica = cx.server.replication.is_replica.load(Relaxed);
         crate::logging::set_role(is_replica);
     }
@@ -227,6 +231,7 @@ impl Upstream {
         let history = &mut stream.history;
         let old = history.id;
         history.begin(id);
+        cx.server.replication.supersede(old);
         let offset = history.offset + 1;
         log::info!(
             "Setting secondary replication ID to {old}, valid up to offset: {offset}. New replication ID is {id}"
@@ -289,6 +294,7 @@ impl Upstream {
             server: cx.server.clone(),
             host: String::from_utf8_lossy(&host).into_owned(),
             port,
+            copied: Default::default(),
         };
         if let Err(error) = thread.start() {
             log::warn!("Can't start the thread for the link to the primary: {error}");
@@ -341,6 +347,7 @@ impl Upstream {
             config: cx.config.clone(),
             position,
             history: history.id,
+            lineage: self.tracker.lineage,
             node: self.node,
             failover: self.failover,
         });
@@ -477,6 +484,7 @@ impl Replication {
         cx: &mut Context,
         primary: Option<(Vec<u8>, u16)>,
         client: &str,
+        is_sentinel: bool,
     ) -> CoreAnswer {
         if self.is_failing_over() {
             return CoreAnswer::Failed(ErrorReply::REPLICAOF_IN_FAILOVER.as_bytes().to_vec());
@@ -501,6 +509,10 @@ impl Replication {
                 String::from_utf8_lossy(host)
             ),
         }
+        self.upstream.tracker.lineage.chosen_by = match is_sentinel {
+            true => ChosenBy::Failover,
+            false => ChosenBy::Operator,
+        };
         // `has_its_data`: Sentinel moves replicas from one primary to the next by this command.
         self.change_role(
             cx,
@@ -534,6 +546,10 @@ impl Replication {
 
     /// Begins to make this server a replica of `host`. `has_its_data` says that a replica's old primary had the same data.
     pub fn follow(&mut self, cx: &mut Context, host: String, port: u16, has_its_data: bool) {
+        self.upstream.tracker.lineage.chosen_by = match has_its_data {
+            true => ChosenBy::Failover,
+            false => ChosenBy::Operator,
+        };
         self.change_role(
             cx,
             Change {
@@ -549,6 +565,7 @@ impl Replication {
 
     /// Begins to make this primary a replica of `host`, which it asks to become the primary (FAILOVER).
     pub fn change_places_with(&mut self, cx: &mut Context, host: String, port: u16) {
+        self.upstream.tracker.lineage.chosen_by = ChosenBy::Operator;
         self.change_role(
             cx,
             Change {
@@ -620,6 +637,12 @@ impl Replication {
         self.upstream.standing.turn_to(steady_ms(), has_its_data);
         cx.server.observatory.primary_link().reset();
         self.upstream.failover = failover;
+        if !was_replica || self.upstream.tracker.lineage.chosen_by == ChosenBy::Operator {
+            // Only after FAILOVER is even an empty data set that of the new primary.
+            cx.server.persistence.has_data_set.store(failover, Relaxed);
+            let has_other_slots = cx.config.cluster_enabled && was_replica;
+            (cx.server.replication.has_other_slots).store(has_other_slots, Relaxed);
+        }
         let load = cx.server.persistence.loading.current();
         // A reload may have begun since the change did. It holds all shards, which serializes it with the remaining steps.
         assert!(
@@ -752,6 +775,7 @@ impl Replication {
             _ if link.is_stopped() => {}
             LinkEvent::Attempt(answer) => {
                 cx.server.observatory.primary_link().on_attempt();
+                self.track_lineage(cx);
                 self.upstream.attempt_waits = Some(answer);
                 self.upstream.allow_attempt(cx, &self.stream);
             }
@@ -762,6 +786,7 @@ impl Replication {
                 {
                     log::info!("Master replication ID changed to {id}");
                     self.stream.history.begin(id);
+                    cx.server.replication.supersede(old);
                     self.replicas
                         .drop_replicas(cx, &mut self.stream, &self.upstream);
                 }
@@ -818,6 +843,8 @@ impl Replication {
         self.upstream.feed = true;
         self.upstream.cached_db = Some(db);
         self.upstream.standing.follow();
+        (self.upstream.tracker).on_linked(cx, self.stream.history.id, offset);
+        cx.server.persistence.has_data_set.store(true, Relaxed);
         cx.server.observatory.primary_link().on_up(steady_ms());
         let failed_over = std::mem::take(&mut self.upstream.failover);
         self.upstream.announce_role(cx, false);

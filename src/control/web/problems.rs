@@ -90,6 +90,7 @@ pub(super) fn find(
     }
     if let Some(report) = &shown.replication {
         problems.check_replication(report, config);
+        problems.check_safety_copy(report);
         problems.check_replicas(report, &shown.lost_replicas);
         clients += report.replicas.len() as u64; // they count for maxclients
     }
@@ -506,6 +507,23 @@ impl Problems {
                 "This replica has diverged: it failed to apply a write from its primary.",
                 "Find the command in the log (== CRITICAL ==) and remove the cause. Then run CLIENT KILL TYPE master here to \
                  start a full sync.",
+            );
+        }
+    }
+
+    fn check_safety_copy(&mut self, report: &Report) {
+        if report.safety_copy.copy.is_some() {
+            self.add(
+                Critical,
+                "A primary returned with less data. This server has kept the earlier data in a safety copy.",
+                "INFO replication names the file. Restore it as the runbook describes, or delete it to end this warning.",
+            );
+        }
+        if report.safety_copy.has_failed {
+            self.add(
+                Critical,
+                "A primary returned with less data, and this server wrote no safety copy before the last full sync.",
+                "The log has the reason. Look for a copy on the other replicas. CONFIG RESETSTAT clears this message.",
             );
         }
     }

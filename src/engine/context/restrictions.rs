@@ -1,5 +1,7 @@
 //! Derives the admission state from the role and the configuration.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use slotwise_dispatch::spec::Flags;
 use slotwise_shard::mesh::message::Role;
 
@@ -22,6 +24,7 @@ impl Context {
             | restrictions.loading_beside
             | restrictions.busy
             | restrictions.stale
+            | restrictions.unsynced
             | restrictions.trouble.is_some()
             | restrictions.lacks_replicas
             | restrictions.stream_backpressure
@@ -53,8 +56,18 @@ impl Context {
             is_replica && (self.config.replica_read_only || self.server.replication.is_lossless());
         self.restrictions.stale =
             is_replica && !link_is_up && !self.config.replica_serve_stale_data;
+        self.update_unsynced();
         self.update_restricted_flags();
         self.refresh_home();
+    }
+
+    /// Sets whether this replica has not synced and has no keys to serve. A former primary serves its keys until the sync.
+    #[inline]
+    pub fn update_unsynced(&mut self) {
+        self.restrictions.unsynced = self.role.is_replica
+            && !self.server.persistence.has_data_set.load(Relaxed)
+            && (self.server.replication.has_other_slots.load(Relaxed)
+                || self.server.observatory.keys() == 0);
     }
 
     /// Sets which commands have to check the restrictions: writes, while these may be refused or have to wait.

@@ -21,6 +21,7 @@ impl Context {
         let load = self.server.persistence.loading.current();
         self.restrictions.loading_beside = load == Some(Load::AsyncFullSync);
         self.restrictions.loading = load.is_some() && !self.restrictions.loading_beside;
+        self.update_unsynced();
         self.refresh_home();
         if !self.restrictions.loading {
             self.tiers.end_shortage(); // the sweeps so far have not seen the new data

@@ -54,6 +54,10 @@ const WORKER_POLL_NS: u64 = 1_000_000;
 const LOOK_EVERY: u32 = 4;
 /// Seconds after a failed save before save points begin another one (Redis: CONFIG_BGSAVE_RETRY_DELAY).
 const RETRY_S: i64 = 5;
+/// A snapshot for imported keys begins when the previous snapshot ended more than this many seconds ago, so that it serves many slots.
+const IMPORT_PAUSE_S: i64 = 3;
+/// The pause is also at least this many times as long as the previous snapshot took.
+const IMPORT_PAUSE_FACTOR: i64 = 2;
 
 /// How the core's time is shared between the scan and requests.
 #[derive(Debug, Default)]
@@ -168,6 +172,11 @@ impl Saving {
                 due = true;
             }
         }
+        let import_pause_s = IMPORT_PAUSE_S.max(IMPORT_PAUSE_FACTOR * saves.last_seconds());
+        if !due && may_try && since > import_pause_s && has_only_copy_of_imports(cx) {
+            log::info!("Imported keys are neither on disk nor on a replica. Saving...");
+            due = true;
+        }
         if due && !std::mem::replace(&mut self.is_due, true) {
             save_at_position(cx, following, None, |core, held| {
                 core.saving.is_due = false;
@@ -179,6 +188,15 @@ impl Saving {
             });
         }
     }
+}
+
+/// Whether a crash would lose keys that their previous owner has deleted, although this node has asked for persistence.
+fn has_only_copy_of_imports(cx: &Context) -> bool {
+    cx.server.persistence.imports.are_unsaved()
+        && !cx.config.save.is_empty()
+        && !cx.config.appendonly
+        && !cx.role.is_replica
+        && cx.server.replication.good_replicas.load(Relaxed) == 0
 }
 
 /// Whether there is a scan that can continue.

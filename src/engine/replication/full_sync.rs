@@ -3,15 +3,17 @@
 //! The keys are stored beside the data (`Shard::staged`) and replace it atomically, with all shards held. Until then the
 //! shards either answer from the old data, or were emptied first, which saves memory.
 
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
 use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::{Shards, saving};
 use slotwise_store::keyspace::Keyspace;
 use slotwise_store::persistence::loading::Load;
 use slotwise_store::persistence::status::Purpose;
 
-use crate::context::{Context, Held};
+use crate::context::{Context, Held, shard_refs};
 use crate::core::Core;
 use crate::persistence::log::Aof;
 use crate::persistence::rewrite::{Rewriting, end_logs};
@@ -26,6 +28,7 @@ impl Rewriting {
             Purpose::Rewrite,
             Purpose::Sync,
             Purpose::Backup,
+            Purpose::SafetyCopy,
         ] {
             status.saves.cancel(purpose);
         }
@@ -35,11 +38,8 @@ impl Rewriting {
         if status.log.on.load(Relaxed) {
             end_logs(cx, aof, held);
         }
-        if let Some(shard) = held.first_mut() {
-            shard.pushes.flushed(true);
-        }
         for shard in held.iter_mut() {
-            shard.pushes.flushed(false);
+            shard.invalidate_all_keys();
             shard.abort_snapshot_scan();
             shard.keyspace.intents.clear();
             for db in 0..shard.keyspace.databases() {
@@ -74,6 +74,7 @@ impl Core {
         self.cx.begin_task_despite_loading(move |core, held| {
             core.aof.flush_all(&mut core.cx, held);
             if empties {
+                (core.cx.server.persistence.has_data_set).store(false, Relaxed);
                 core.rewriting
                     .flush_for_full_sync(&mut core.cx, &mut core.aof, held);
             }
@@ -87,11 +88,26 @@ impl Core {
     }
 }
 
+/// On the first core: begins the safety copy. It cancels the snapshots that the full sync would cancel a moment later.
+pub fn save_safety_copy(cx: &mut Context, done: mpsc::Sender<io::Result<()>>) {
+    cx.begin_all_shards_task(move |core, held| {
+        let saves = &core.cx.server.persistence.saves;
+        for purpose in [Purpose::Snapshot, Purpose::Sync, Purpose::Backup] {
+            saves.cancel(purpose);
+        }
+        if saves.under_way().is_none() {
+            let mut shards = shard_refs(held);
+            saving::begin_safety_copy(&mut Shards::new(&mut shards, core.cx.shards), done);
+        }
+    });
+}
+
 /// On the first core: the copy is complete, or was given up.
 pub fn end_full_sync(cx: &mut Context, whole: bool, done: mpsc::Sender<()>) {
     cx.begin_task_despite_loading(move |core, held| {
         core.aof.flush_all(&mut core.cx, held);
         if whole {
+            (core.cx.server.persistence.has_data_set).store(true, Relaxed);
             core.rewriting
                 .flush_for_full_sync(&mut core.cx, &mut core.aof, held);
         }

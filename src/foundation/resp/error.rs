@@ -277,6 +277,8 @@ texts! {
     READONLY = "READONLY You can't write against a read only replica.";
     /// A replica has lost its primary.
     MASTERDOWN = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
+    /// A read on an empty replica that has not synced.
+    NOT_SYNCED = "MASTERDOWN This replica has no data until its full sync completes. Read from the primary, or try again later.";
     /// Read by clients that were blocked when the server became a replica.
     UNBLOCKED_BY_ROLE = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
     /// REPLICAOF with something that is no port.

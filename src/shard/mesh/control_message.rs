@@ -176,6 +176,8 @@ pub enum ControlAsk {
         primary: Option<(Vec<u8>, u16)>,
         /// The client that asks, for the log.
         client: String,
+        /// The client has the name that Sentinels give their connections.
+        is_sentinel: bool,
     },
     /// Answer when every core knows of all role changes requested so far.
     AwaitRole,

@@ -177,6 +177,9 @@ pub enum CoreMessage {
         /// Notified when the shards are ready.
         done: mpsc::Sender<()>,
     },
+    /// To the first core: write this replica's safety copy. The channel receives the outcome. It is dropped while an AOF rewrite is
+    /// running, and the request must then be repeated.
+    SaveSafetyCopy(mpsc::Sender<std::io::Result<()>>),
     /// To the first core: the copy is complete and replaces the data, or was given up.
     EndCopy {
         /// It is complete.

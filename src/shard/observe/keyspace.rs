@@ -40,6 +40,16 @@ const DISTRIBUTIONS: [(&str, &[Group]); 5] = [
     ("hashes_items", &[Group::Hashes, Group::ExpiringHashes]),
 ];
 
+impl super::Observatory {
+    /// Keys with a TTL in all databases, as the cores last said.
+    pub fn expiring_keys(&self) -> u64 {
+        self.sum(|core| {
+            let used = &core.expires[..core.databases_used.get() as usize];
+            used.iter().map(|counter| counter.get()).sum()
+        })
+    }
+}
+
 impl CoreCounters {
     /// Publishes the counts of a shard's databases. Only the core that holds the shard may call this.
     #[inline]

@@ -532,6 +532,12 @@ pub(super) const OWN_FIELDS: &[Field] = &[
         Counter,
     ),
     ("replica_diverged", "replica_diverged", Gauge),
+    ("replica_safety_copy", "replica_safety_copy", Gauge),
+    (
+        "replica_safety_copy_failed",
+        "replica_safety_copy_failed",
+        Gauge,
+    ),
     (
         "repl_throttled_milliseconds",
         "replication_throttled_seconds_total",

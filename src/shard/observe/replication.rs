@@ -62,6 +62,24 @@ pub(super) fn write(lines: &mut Lines, report: Option<&Report>, config: &Config)
     if !throttling.is_empty() {
         lines.put("repl_throttled_by", throttling.join(" "));
     }
+    if let Some(report) = report {
+        write_safety_copy(lines, report);
+    }
+}
+
+/// A primary has these fields only while it has something to report from its time as a replica.
+fn write_safety_copy(lines: &mut Lines, report: &Report) {
+    let status = &report.safety_copy;
+    if report.link.is_none() && status.copy.is_none() && !status.has_failed {
+        return;
+    }
+    lines.put("replica_safety_copy", u8::from(status.copy.is_some()));
+    if let Some(copy) = &status.copy {
+        let path = copy.path.display();
+        lines.put("replica_safety_copy_file", format_args!("{path}"));
+        lines.put("replica_safety_copy_time", copy.written_s);
+    }
+    lines.put("replica_safety_copy_failed", u8::from(status.has_failed));
 }
 
 fn write_link(lines: &mut Lines, link: &LinkReport, diverged: bool, config: &Config) {
@@ -112,6 +130,7 @@ mod tests {
         Report {
             link: None,
             diverged: false,
+            safety_copy: Default::default(),
             replicas: Vec::new(),
             good_replicas: None,
             failover: "no-failover",

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use socket2::Socket;
 
+use crate::replication::provenance::Lineage;
 use crate::replication::report::LinkState;
 use crate::replication::{Replid, Status};
 use slotwise_cluster::lossless::policy::LinkToken;
@@ -245,6 +246,8 @@ pub struct Attempt {
     pub position: Option<(Replid, u64)>,
     /// Replication ID of the data.
     pub history: Replid,
+    /// Where the data come from.
+    pub lineage: Lineage,
     /// In a cluster: the node that has to answer.
     pub node: Option<super::handshake::ExpectedNode>,
     /// Ask the other server to become the primary of this one (FAILOVER).

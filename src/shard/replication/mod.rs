@@ -11,6 +11,7 @@
 //! - `merge.rs`: appends the shards' segments to the backlog
 //! - `milestones.rs`: offsets of the stream at past moments, for WAIT
 //! - `peer.rs`: what a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for
+//! - `provenance.rs`: whether a full sync may destroy data that only the replica still has
 //! - `psync.rs`: whether a replica may continue where it stopped: PSYNC's decision
 //! - `relay.rs`: lets a data core send the stream while the control core sleeps
 //! - `report.rs`: what INFO replication and ROLE say, as the control core knows it at one moment
@@ -33,6 +34,7 @@ pub mod link;
 mod merge;
 mod milestones;
 mod peer;
+pub mod provenance;
 pub mod psync;
 pub mod relay;
 pub mod report;

@@ -1,6 +1,7 @@
 //! What INFO replication and ROLE say, as the control core knows it at one moment.
 
 use super::History;
+use slotwise_store::persistence::safety_copy::SafetyCopyStatus;
 
 /// How far a replica is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +124,8 @@ pub struct Report {
     pub link: Option<LinkReport>,
     /// This replica failed to apply a write of its primary.
     pub diverged: bool,
+    /// The data that it has kept when its primary returned with less.
+    pub safety_copy: SafetyCopyStatus,
     /// Its replicas, in the order in which they have connected.
     pub replicas: Vec<ReplicaReport>,
     /// Replicas that count for `min-replicas-to-write`, if that is set.

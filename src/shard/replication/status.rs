@@ -2,12 +2,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::Replid;
 use super::report::Report;
 use slotwise_cluster::NodeId;
 use slotwise_foundation::config::Config;
+
+/// How many superseded histories are remembered. A replica of an older one writes a needless safety copy.
+const SUPERSEDED_MAX: usize = 16;
 
 /// See the head of the file.
 #[derive(Debug, Default)]
@@ -32,6 +36,8 @@ pub struct Status {
     pub link_is_up: AtomicBool,
     /// This replica failed to apply a write of its primary and has not completed a full sync since.
     pub diverged: AtomicBool,
+    /// This cluster replica came from another group, so the keys that it had before its sync are those of other slots.
+    pub has_other_slots: AtomicBool,
     /// Lossless mode is on for this node, whatever its own `cluster-lossless` says.
     pub is_lossless: AtomicBool,
     /// Replicas that have acknowledged something within `min-replicas-max-lag` seconds.
@@ -66,6 +72,8 @@ pub struct Status {
     pub stop_waits_until_ms: AtomicI64,
     /// A FAILOVER is under way: requests for the stream are refused.
     pub failing_over: AtomicBool,
+    /// See [`Status::superseded`].
+    superseded: Mutex<Vec<Replid>>,
     /// The last report, for readers that cannot wait for the control core's answer.
     last_report: Mutex<Option<Arc<Report>>>,
     /// See [`Status::steady_report`].
@@ -82,6 +90,22 @@ impl Status {
     /// Sets that ID.
     pub fn set_node_id(&self, id: NodeId) {
         *self.node_id.lock().unwrap_or_else(PoisonError::into_inner) = id;
+    }
+
+    /// The histories that this server has left without losing data, oldest first.
+    pub fn superseded(&self) -> MutexGuard<'_, Vec<Replid>> {
+        let superseded = self.superseded.lock();
+        superseded.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds such a history.
+    pub fn supersede(&self, id: Replid) {
+        let mut superseded = self.superseded();
+        superseded.retain(|known| *known != id);
+        superseded.push(id);
+        if superseded.len() > SUPERSEDED_MAX {
+            superseded.remove(0);
+        }
     }
 
     /// Whether lossless mode is on for this node.

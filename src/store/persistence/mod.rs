@@ -6,7 +6,8 @@
 //! of all that, and `loading.rs` which load is in progress; `guard.rs` preserves snapshots that were never loaded. `streams.rs`,
 //! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP, and
 //! `position.rs` the replication position that the files of a cluster node store. `snapshot_input.rs` decompresses the snapshot files
-//! of Valkey. `faulty_disk.rs` and `power_disk.rs` are disks in memory for the unit tests of this crate and of higher ones.
+//! of Valkey. `safety_copy.rs` is the snapshot that a replica keeps when its primary has lost data, and `imports.rs` tracks unsaved slot
+//! imports. `faulty_disk.rs` and `power_disk.rs` are disks in memory for the unit tests of this crate and of higher ones.
 
 pub mod aof;
 pub mod background;
@@ -18,6 +19,7 @@ pub mod faulty_disk;
 pub mod file;
 pub mod flow;
 pub mod guard;
+pub mod imports;
 pub mod load;
 pub mod loading;
 pub mod output_file;
@@ -27,6 +29,7 @@ pub mod position;
 #[cfg(any(test, debug_assertions))]
 pub mod power_disk;
 pub mod rdb;
+pub mod safety_copy;
 pub mod snapshot;
 pub mod snapshot_input;
 mod spill;

@@ -12,8 +12,10 @@ use std::time::Duration;
 use super::aof::status::LogStatus;
 use super::background::{Feed, Wake};
 use super::backup::BackupStatus;
+use super::imports::Imports;
 use super::loading::{Load, StartupData};
 use super::position::PositionTracker;
+use super::safety_copy::SafetyCopyStatus;
 use super::snapshot::StreamPlace;
 use crate::tier::Tiers;
 use slotwise_foundation::base::clock::steady_ms;
@@ -93,6 +95,8 @@ pub enum Purpose {
     Sync,
     /// A full sync without the replication stream (REPLCONF rdb-only).
     Backup,
+    /// A replica keeps its data before a full sync.
+    SafetyCopy,
 }
 
 /// How long writes wait for a disk that accepts no data, in milliseconds.
@@ -283,6 +287,8 @@ pub struct Status {
     pub tiers: Arc<Tiers>,
     /// Snapshots in the background.
     pub saves: Saves,
+    /// The keys that slot migrations have brought.
+    pub imports: Imports,
     /// Function libraries.
     pub functions: Functions,
     /// Markers in the replication stream.
@@ -303,6 +309,10 @@ pub struct Status {
     pub loading: super::loading::Loading,
     /// What startup has loaded, and how many keys, if it found files.
     startup_data: OnceLock<(StartupData, u64)>,
+    /// Startup has loaded an AOF that has every write that the previous run acknowledged.
+    pub started_from_complete_aof: AtomicBool,
+    /// A replica has synced, or has loaded keys from its files, and has not flushed them for a full sync since.
+    pub has_data_set: AtomicBool,
     /// Unix seconds when loading began.
     pub load_started_at: AtomicI64,
     /// Size of the file, in bytes.
@@ -330,6 +340,7 @@ pub struct Status {
     /// The offset of the primary's stream that the data correspond to. Set while a core holds all shards to save them.
     followed: Mutex<Option<StreamPlace>>,
     backup: Mutex<BackupStatus>,
+    safety_copy: Mutex<SafetyCopyStatus>,
 }
 
 impl Status {
@@ -344,6 +355,12 @@ impl Status {
     /// The state of the BACKUP command.
     pub fn backup(&self) -> MutexGuard<'_, BackupStatus> {
         self.backup.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The state of the safety copy.
+    pub fn safety_copy(&self) -> MutexGuard<'_, SafetyCopyStatus> {
+        let status = self.safety_copy.lock();
+        status.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Learns from an AUX field which server has written a snapshot. Slotwise's own fields follow `redis-ver`.
@@ -380,6 +397,7 @@ impl Status {
     pub fn set_startup_data(&self, data: StartupData, keys: u64) {
         let first = self.startup_data.set((data, keys));
         first.expect("startup loads either a snapshot or the AOF");
+        self.has_data_set.store(keys > 0, Relaxed);
     }
 
     /// The number of keys that startup has loaded.

@@ -34,6 +34,7 @@ FAULTS = {
     "SlotwiseClusterDown": {"redis_cluster_state": "0"},
     "SlotwiseReplicationLinkDown": {"redis_master_link_up": "0"},
     "SlotwiseReplicaDiverged": {"slotwise_replica_diverged": "1"},
+    "SlotwisePrimaryLostData": {"slotwise_replica_safety_copy": "1"},
     "SlotwiseReplicaLagging": {"redis_connected_slave_lag_seconds": "45"},
     "SlotwiseReplicaLost": {"redis_connected_slaves": "1 0"},
     "SlotwiseSnapshotFailing": {"redis_rdb_last_bgsave_status": "0"},

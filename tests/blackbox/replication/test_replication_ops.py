@@ -57,7 +57,7 @@ slave_read_repl_offset slave_repl_offset slave_priority slave_read_only replica_
 master_failover_state master_replid master_replid2 master_repl_offset second_repl_offset repl_backlog_active repl_backlog_size
 repl_backlog_first_byte_offset repl_backlog_histlen""".split()
 VALKEY_FIELDS = ("replicas_repl_buffer_size", "replicas_repl_buffer_peak", "replicas_waiting_psync")
-SLOTWISE_FIELDS = ("replica_diverged", "repl_throttled_milliseconds")
+SLOTWISE_FIELDS = ("replica_diverged", "replica_safety_copy", "replica_safety_copy_failed", "repl_throttled_milliseconds")
 REDIS8_FIELDS = ("replica_full_sync_buffer_size", "replica_full_sync_buffer_peak", "master_current_sync_attempts",
                  "master_total_sync_attempts", "master_link_up_since_seconds", "total_disconnect_time_sec")
 

@@ -104,6 +104,7 @@ pub(super) const RESTORE_ASKING: Command = Command {
         history: RESTORE_HISTORY,
         ..Docs::PLAIN
     },
+    run: Run::Shard(restore_asking),
     ..RESTORE
 };
 
@@ -186,6 +187,18 @@ fn restore_options(args: &Args<'_>) -> Result<Options, ErrorReply> {
 
 /// The elements from which the size of a restored value is estimated.
 const SIZE_SAMPLES: usize = 1024;
+
+fn restore_asking(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    restore(shard, args, reply)?;
+    if shard.slot_map.is_some() {
+        shard.snapshots.imports.add();
+    }
+    Ok(())
+}
 
 fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let ahead = shard.decoded.take();

@@ -10,6 +10,7 @@ use slotwise_foundation::base::words;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shards;
+use slotwise_shard::replication::provenance;
 use slotwise_shard::replication::{Filter, KeyCount, PeerFacts, handshake};
 
 use super::Outcome;
@@ -73,6 +74,8 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
                 status = handshake::IDENTITY.to_owned();
             } else if value == handshake::NODE_ID {
                 status = handshake::node_status(context.core.server.replication.node_id());
+            } else if value == provenance::CAPABILITY {
+                status = provenance::status(context.core.server);
             }
             facts.is_slotwise |= value.starts_with(handshake::FLOWS);
         } else if args.is(at, "ack") || args.is(at, "getack") {

@@ -77,6 +77,7 @@ fn replicaof(
         ask: Ask::Control(ControlAsk::ReplicaOf {
             primary,
             client: context.client.peer.clone(),
+            is_sentinel: context.client.name.starts_with(b"sentinel-"),
         }),
         then: replied,
     })

@@ -215,6 +215,7 @@ fn role_tells_of_online_replicas_or_of_the_link() {
     let mut report = Report {
         link: None,
         diverged: false,
+        safety_copy: Default::default(),
         throttled_ms: 0,
         replicas: vec![
             replica(ReplicaState::WaitsForCopy),

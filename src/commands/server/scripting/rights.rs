@@ -92,6 +92,9 @@ impl Rights {
         if restrictions.stale && !flags.has(Flags::STALE) && !obeys {
             return Some(b"Can not execute the command on a stale replica".to_vec());
         }
+        if restrictions.unsynced && flags.has(Flags::READONLY) && !obeys {
+            return Some([b"-", ErrorReply::NOT_SYNCED.as_bytes()].concat());
+        }
         if restrictions.read_only && flags.has(Flags::WRITE) && !obeys {
             return Some([b"-", ErrorReply::READONLY.as_bytes()].concat());
         }

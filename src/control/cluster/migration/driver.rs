@@ -228,6 +228,9 @@ impl Bus {
                 self.migration.securing.remove(&ticket);
                 self.migration.committing.remove(&ticket);
                 if let Some(transfer) = self.migration.transfers.remove(&ticket) {
+                    if transfer.is_sealing() && matches!(transfer.way, Way::Import { .. }) {
+                        cx.server.persistence.imports.add();
+                    }
                     transfer.stop();
                 }
             }

@@ -432,8 +432,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
         cx: &mut Context,
         stream: &mut ReplicationStream,
     ) {
-        let id = cx.new_replid();
-        stream.history.break_off(id);
+        stream.change_id(cx);
         stream.backlog = None;
         self.full_syncs.ending = Some(stream.cut_stream(cx, Streaming::Off, None));
     }
@@ -448,8 +447,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
         log::warn!(
             "The control thread fell behind the replication stream: all replicas need a full sync"
         );
-        let id = cx.new_replid();
-        stream.history.break_off(id);
+        stream.change_id(cx);
         let next = stream.history.offset + 1;
         stream.backlog = Some(slotwise_shard::replication::Backlog::new(next));
         self.drop_replicas(cx, stream, upstream);

@@ -648,6 +648,7 @@ impl Replication {
     pub fn replicas_cron(&mut self, cx: &mut Context, now: i64) {
         self.continue_failover(cx, now);
         self.repair_divergence(cx, now);
+        self.track_lineage(cx);
         self.replicas
             .begin_due_full_sync(cx, &mut self.stream, &self.upstream, now);
         let is_replica = self.upstream.is_replica();
@@ -665,6 +666,7 @@ impl Replication {
             return;
         }
         self.replicas.looked_s = now / 1000;
+        crate::replication::upstream::safety_copy::watch(cx);
         self.replicas.send_keep_alives(cx, &mut self.stream);
         self.replicas
             .close_silent_replicas(cx, &mut self.stream, now);

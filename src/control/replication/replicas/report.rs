@@ -95,6 +95,7 @@ impl Replication {
         Report {
             link: self.upstream.link_report(cx, &self.stream),
             diverged: cx.has_diverged(),
+            safety_copy: cx.server.persistence.safety_copy().clone(),
             replicas: replicas.collect(),
             good_replicas: (cx.config.min_replicas_to_write > 0
                 && cx.config.min_replicas_max_lag > 0)

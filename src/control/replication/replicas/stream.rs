@@ -233,11 +233,16 @@ impl ReplicationStream {
         number
     }
 
+    /// Takes a new replication ID and keeps the data. Replicas need a full sync, but lose nothing by it.
+    pub fn change_id(&mut self, cx: &mut Context) {
+        cx.server.replication.supersede(self.history.id);
+        self.history.break_off(cx.new_replid());
+    }
+
     /// Prepares the stream to begin with the next cut: creates the backlog if there is none. Returns the setting for the flows.
     pub fn begin_stream(&mut self, cx: &mut Context) -> Streaming {
         if self.backlog.is_none() {
-            let id = cx.new_replid();
-            self.history.break_off(id);
+            self.change_id(cx);
             let next = self.history.offset + 1;
             self.backlog = Some(Backlog::new(next));
         }
@@ -380,8 +385,7 @@ impl Replication {
             Some(_) => {}
             None => {
                 log::info!("Changing replication IDs after receiving change-repl-id");
-                let id = cx.new_replid();
-                self.stream.history.break_off(id);
+                self.stream.change_id(cx);
             }
         }
     }

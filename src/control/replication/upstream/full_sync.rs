@@ -133,6 +133,7 @@ impl Thread {
         self.link.set_state(LinkState::Sync);
         self.link.is_syncing.store(true, Relaxed);
         self.tell(LinkEvent::Copies);
+        let may_lose_data = self.may_lose_data(attempt, position);
         let line = loop {
             let line = incoming.line().map_err(|failure| match failure {
                 Failure::Told(text) => {
@@ -179,10 +180,13 @@ impl Thread {
             ),
         }
         let report = if straight {
+            if may_lose_data {
+                self.keep_safety_copy(attempt, incoming)?;
+            }
             let swaps = config.repl_diskless_load == DisklessLoad::SwapDb;
             self.load_straight(attempt, incoming, &form, swaps, position)?
         } else {
-            self.load_by_file(config, incoming, &form)?
+            self.load_by_file(attempt, incoming, &form, may_lose_data)?
         };
         let diverged = report.lacks_module_data && !config.rdb_skip_unsupported_module_data;
         if diverged {
@@ -213,10 +217,12 @@ impl Thread {
     /// server when all of it is there: until then the old one stays.
     fn load_by_file(
         &self,
-        config: &Config,
+        attempt: &Attempt,
         incoming: &mut Incoming,
         form: &Form,
+        may_lose_data: bool,
     ) -> Result<Report, Failure> {
+        let config = &*attempt.config;
         let path = config.dir.join(&config.dbfilename);
         let name = format!("temp-{}.{}.rdb", unix_ms() / 1000, std::process::id());
         let temporary = config.dir.join(name);
@@ -224,6 +230,9 @@ impl Thread {
         let mut received = Received(files);
         let outline = self.receive(config, incoming, form, &mut received)?;
         let libraries = self.look_into(&outline, config)?;
+        if may_lose_data {
+            self.keep_safety_copy(attempt, incoming)?;
+        }
         // The append-only files are what a start reads: they are begun anew with the copy. Beside them it would be a second
         // data set after a crash.
         let is_logged = config.appendonly || self.server.persistence.log.on.load(Relaxed);

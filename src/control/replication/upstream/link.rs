@@ -4,6 +4,7 @@
 //! What it does to this server's data and history it asks of the control core and the first core (`replication/link.rs`),
 //! which do not listen once the link has been replaced by another one.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +18,7 @@ use slotwise_io::tls::{Stream, is_wait};
 use slotwise_shard::ServerState;
 use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::replication::Replid;
 use slotwise_shard::replication::handshake::{Beginning, Handshake, Settings, step_level};
 use slotwise_shard::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use slotwise_shard::replication::report::LinkState;
@@ -77,6 +79,8 @@ pub(in crate::replication) struct Thread {
     pub server: Arc<ServerState>,
     pub host: String,
     pub port: u16,
+    /// The data in the last safety copy of this link: their history, and the number of changes of all shards.
+    pub copied: Cell<Option<(Replid, u64)>>,
 }
 
 /// What comes from the primary.
@@ -315,7 +319,7 @@ impl Thread {
     }
 
     /// Connects to the first address of the host that answers.
-    fn connect(&self, attempt: &Attempt) -> Result<Stream, Failure> {
+    pub(super) fn connect(&self, attempt: &Attempt) -> Result<Stream, Failure> {
         let config = &attempt.config;
         let timeout = Duration::from_secs(config.repl_timeout_s.max(1).into());
         let certificates = config.tls_replication.then_some(&self.server.tls);
