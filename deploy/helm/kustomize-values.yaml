@@ -9,7 +9,7 @@ resources:
   requests: { cpu: "1", memory: 1Gi }
   limits: { memory: 2Gi }
 shards: 2
-maxmemory: 0
+maxmemory: auto
 backup:
   deadlineSeconds: 0
 group:

@@ -152,7 +152,9 @@ impl Control {
         if config.replicaof != self.cx.config.replicaof {
             config = config.with_primary(self.cx.config.replicaof.clone());
         }
-        let config = Arc::new(config);
+        // So may the cgroup's limit, and `maxmemory` may have been set to `auto`.
+        let cgroup_limit = self.cx.server.cgroup_memory_limit.load(Ordering::Relaxed);
+        let config = Arc::new(config.with_cgroup_limit(cgroup_limit));
         let old = std::mem::replace(&mut self.cx.config, config);
 
         // ACL SETUSER may have removed the password since it was last set, so the same value can be a change too.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use crate::observe::{Conditions, GroupStatus, Look, Observatory, Window};
+use slotwise_foundation::base::budget::process_bytes_max;
 use slotwise_script::Scripts;
 use slotwise_store::persistence::Status;
 
@@ -111,6 +112,23 @@ impl ServerState {
         self.replication.uncounted_bytes()
             + self.persistence.saves.buffered.load(Ordering::Relaxed) as u64
             + self.persistence.log.buffered_memory() as u64
+    }
+
+    /// The memory that counts toward `maxmemory`, as far as the cores have published it.
+    pub fn stored_memory(&self) -> u64 {
+        let settled = self.observatory.settled_memory();
+        settled.saturating_sub(self.uncounted_memory())
+    }
+
+    /// Whether these buffers have taken nearly all of the memory that the rest of the server leaves free, so that the kernel is about
+    /// to end the process.
+    pub fn is_filled_by(&self, buffer_bytes: u64) -> bool {
+        /// This fraction of the available memory is left for what `used_memory` does not count.
+        const RESERVE_DIVISOR: u64 = 16;
+        let available = process_bytes_max();
+        let usable = available - available / RESERVE_DIVISOR;
+        let excess = self.observatory.used_memory().saturating_sub(usable);
+        (1..=buffer_bytes).contains(&excess)
     }
 
     /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.

@@ -277,7 +277,10 @@ fn run(
     let (mut cores, backend) = threads::start(place, backends)?;
     let control = cores.pop().expect("the control core has a thread");
     file::keep_spares(descriptors::spares(config, shards));
-    let config = Arc::new(config.clone());
+    // The disk tier needs an explicit `maxmemory`, because its overhead does not fit beside a derived one.
+    let disk = Disk::configured(config, shards)?;
+    let cgroup_limit = control_group::memory_bytes();
+    let config = Arc::new(config.with_cgroup_limit(cgroup_limit));
     allocator::free_in_background(config.jemalloc_bg_thread);
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));
@@ -302,19 +305,17 @@ fn run(
         replid: random_id(),
         is_sentinel: false,
     };
-    apply_memory_limit(&config, &server, control_group::memory_bytes());
+    apply_memory_limit(&config, &server, cgroup_limit);
     server.scripts.tell_version(config.compat_version);
     server.tls.set(tls);
     let server = Arc::new(server);
     let (tiers, measured) = (&server.persistence.tiers, Arc::downgrade(&server));
     _ = tiers.used_memory.set(Box::new(move || {
-        measured.upgrade().map_or(0, |it| {
-            it.observatory
-                .settled_memory()
-                .saturating_sub(it.uncounted_memory())
-        })
+        measured
+            .upgrade()
+            .map_or(0, |server| server.stored_memory())
     }));
-    if let Some(disk) = Disk::configured(&config, shards)? {
+    if let Some(disk) = disk {
         _ = tiers.disk.set(disk);
     }
     // Before a core lets anybody in.

@@ -42,7 +42,7 @@ resources:
     memory: 2Gi
 # The number of shards of each server. The default is the CPU limit, or else the CPU request, rounded up.
 shards: null
-# The server's memory limit in Redis's notation, such as 4gb, or 0 for none.
+# The server's memory limit in Redis's notation, such as 4gb, 0 for none, or auto for 80 % of the container's memory limit.
 # The default is 60 % of what remains of the container's memory limit, or else of its memory request, after subtracting 40 MB.
 maxmemory: null
 

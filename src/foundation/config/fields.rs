@@ -24,6 +24,9 @@ use super::value::{Kind, Value};
 use crate::config::Scorer;
 use crate::config::timeseries::DuplicatePolicy;
 
+/// `maxmemory auto` stands for this share of the cgroup's memory limit. The rest is left for buffers and the program itself.
+pub const AUTO_MAXMEMORY_PERCENT: u64 = 80;
+
 /// A command that goes by another name (`rename-command`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RenamedCommand {
@@ -78,7 +81,7 @@ macro_rules! numbers {
             fn from_value(value: &Value) -> Option<$type> {
                 match value {
                     Value::Number(number) => <$type>::try_from(*number).ok(),
-                    Value::Memory(bytes) => <$type>::try_from(*bytes).ok(),
+                    Value::Memory(bytes) | Value::DerivedMemory(bytes) => <$type>::try_from(*bytes).ok(),
                     Value::Events(bits) => <$type>::try_from(*bits).ok(),
                     _ => None,
                 }
@@ -790,6 +793,22 @@ impl Config {
         let place = directive::find(b"dir").expect("the table has it");
         let mut values = self.values.clone();
         values[place] = Value::Text(absolute.to_vec());
+        Config::from_values(values, self.renamed_commands.clone())
+    }
+
+    /// Whether `maxmemory` follows the cgroup's memory limit, because it has not been set to a number.
+    pub fn is_maxmemory_auto(&self) -> bool {
+        let place = directive::find(b"maxmemory").expect("the table has it");
+        matches!(self.values[place], Value::DerivedMemory(_))
+    }
+
+    /// The same configuration for a process whose cgroup has this memory limit. Zero stands for no limit.
+    pub fn with_cgroup_limit(&self, limit: u64) -> Config {
+        let place = directive::find(b"maxmemory").expect("the table has it");
+        let mut values = self.values.clone();
+        if let Value::DerivedMemory(bytes) = &mut values[place] {
+            *bytes = (u128::from(limit) * u128::from(AUTO_MAXMEMORY_PERCENT) / 100) as u64;
+        }
         Config::from_values(values, self.renamed_commands.clone())
     }
 

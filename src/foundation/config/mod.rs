@@ -53,7 +53,9 @@ pub use directive::{
 pub use environment::{
     PASSWORD_VARIABLE, REDIS_ARGS_VARIABLE, password_options, redis_args_options,
 };
-pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
+pub use fields::{
+    AUTO_MAXMEMORY_PERCENT, ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics,
+};
 pub use file::{
     AclLines, LoadError, Loaded, Locations, Origin, Source, Surroundings, check_directive, load,
 };

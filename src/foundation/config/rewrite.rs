@@ -179,6 +179,7 @@ fn is_equivalent(one: &Value, other: &Value) -> bool {
         (Value::SavePoints(one), Value::SavePoints(other)) => {
             BTreeSet::from_iter(one) == BTreeSet::from_iter(other)
         }
+        (Value::DerivedMemory(_), Value::DerivedMemory(_)) => true,
         _ => one == other,
     }
 }
@@ -320,6 +321,8 @@ fn lines_of(one: &Directive, value: &Value) -> Vec<(Vec<u8>, bool)> {
         line
     };
     match (&one.kind, value) {
+        // The next start derives it again, perhaps from another limit.
+        (_, Value::DerivedMemory(_)) => vec![(line(b"auto"), false)],
         (_, Value::Memory(bytes)) => {
             vec![(line(show_memory_with_unit(*bytes).as_bytes()), differs)]
         }

@@ -22,6 +22,8 @@ pub enum Kind {
     Memory(u64, u64),
     /// A number of bytes, or a percentage of `maxmemory` up to 100.
     MemoryOrPercent,
+    /// A number of bytes, or `auto`.
+    MemoryOrAuto,
     /// A number of bytes, or -1 for no limit.
     MemoryOrUnlimited,
     /// One word of a list.
@@ -94,6 +96,8 @@ pub enum Value {
     Number(i64),
     /// Bytes.
     Memory(u64),
+    /// `maxmemory auto`, with the bytes that follow from the cgroup's limit. They are zero until the server has read that limit.
+    DerivedMemory(u64),
     /// Percent of `maxmemory`.
     Percent(u8),
     /// The code of a word, or the bits of several.
@@ -151,6 +155,8 @@ impl Value {
                     Err(between(*low, *high))
                 }
             }
+            Kind::MemoryOrAuto if word.eq_ignore_ascii_case(b"auto") => Ok(Value::DerivedMemory(0)),
+            Kind::MemoryOrAuto => Value::parse(&Kind::Memory(0, u64::MAX), words, old),
             Kind::MemoryOrUnlimited if word == b"-1" => Ok(Value::Number(-1)),
             Kind::MemoryOrUnlimited => Value::parse(&Kind::Memory(0, i64::MAX as u64), words, old),
             Kind::MemoryOrPercent => parse_memory_or_percent(word),
@@ -174,7 +180,7 @@ impl Value {
                 Kind::Octal(_) => format!("{number:o}").into(),
                 _ => number.to_string().into(),
             },
-            Value::Memory(bytes) => bytes.to_string().into(),
+            Value::Memory(bytes) | Value::DerivedMemory(bytes) => bytes.to_string().into(),
             Value::Percent(percent) => format!("{percent}%").into(),
             Value::Choice(code) => match kind {
                 Kind::Choice(names) => choice::name_of(names, *code).into(),

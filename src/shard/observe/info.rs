@@ -392,6 +392,12 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     );
     scripting(lines, facts);
     lines.bytes("maxmemory", facts.config.maxmemory);
+    let source = match (facts.config.maxmemory, facts.config.is_maxmemory_auto()) {
+        (_, false) => "config",
+        (0, true) => "none",
+        (_, true) => "cgroup",
+    };
+    lines.put("maxmemory_source", source);
     lines.put("maxmemory_policy", facts.config.maxmemory_policy.name());
     for (name, whole, part) in [
         ("allocator_frag", allocator.active, allocator.allocated),

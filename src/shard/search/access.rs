@@ -264,10 +264,13 @@ impl Shard {
         }
     }
 
-    /// Pauses or resumes all backfills, including rebuilds.
+    /// Pauses or resumes all backfills. Rebuilds pause too, unless `maxmemory` is the derived one: they belong to loading, and a data
+    /// set that is larger than that limit has to load.
     pub fn pause_backfills(&mut self, is_memory_full: bool) {
         if let Some(indexes) = &mut self.indexes {
-            indexes.is_paused = is_memory_full;
+            let is_rebuilding = || indexes.by_id.values().any(|local| local.is_rebuilding);
+            indexes.is_paused =
+                is_memory_full && !(self.config.is_maxmemory_auto() && is_rebuilding());
         }
     }
 

@@ -154,6 +154,11 @@ def anonymous_bytes(pid):
     return (resident - mapped) * resource.getpagesize()
 
 
+def peak_bytes(pid):
+    """The most memory that has been resident at once."""
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) << 10
+
+
 def open_files(pid):
     return len(os.listdir(f"/proc/{pid}/fd"))
 

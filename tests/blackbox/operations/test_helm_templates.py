@@ -104,7 +104,7 @@ def test_the_shards_and_maxmemory_follow_the_resources(resources, shards, maxmem
     assert (setting(objects, "shards"), setting(objects, "maxmemory")) == (shards, maxmemory)
 
 
-@pytest.mark.parametrize("maxmemory, expected", [("300mb", "300mb"), (1500000000, "1500000000"), (0, None), ("0", "0")])
+@pytest.mark.parametrize("maxmemory, expected", [("300mb", "300mb"), (1500000000, "1500000000"), (0, "0"), ("0", "0"), ("auto", None)])
 def test_explicit_sizes_replace_the_derived_ones(maxmemory, expected):
     objects = render({"shards": 5, "maxmemory": maxmemory})
     assert (setting(objects, "shards"), setting(objects, "maxmemory")) == ("5", expected)

@@ -4,21 +4,10 @@ import os
 import re
 from pathlib import Path
 
-import programs
 import pytest
+from cgroup_kit import with_mock_cgroup
 from process_kit import MEGABYTE, info_number
 from support import ErrorReply, wait_until
-
-
-def with_mock_cgroup(server, directory):
-    """Shows the server this directory in place of the cgroup v2 hierarchy, in a mount namespace of its own."""
-    mounts = Path("/proc/self/mountinfo").read_text().splitlines()
-    mount_points = [line.split()[4] for line in mounts if " - cgroup2 " in line]
-    if not mount_points:
-        pytest.skip("needs a cgroup v2 mount")
-    script = 'mount --bind "$0" "$1" && shift && exec "$@"'
-    server.command[:0] = [programs.require("unshare"), "--mount", "sh", "-c", script, str(directory), mount_points[0]]
-    return server
 
 
 @pytest.mark.root
@@ -34,7 +23,7 @@ def test_the_budgets_follow_a_cgroup_limit_that_is_lowered_after_startup(servers
 
         (tmp_path / "memory.max").write_text(f"{200 * MEGABYTE}\n")
         wait_until(lambda: info_number(client, "memory", "cgroup_memory_limit") == 200 * MEGABYTE, 10, "the new limit")
-        assert info_number(client, "memory", "mem_in_flight_limit") == 20 * MEGABYTE
+        assert info_number(client, "memory", "mem_in_flight_limit") == 16 * MEGABYTE
         wait_until(lambda: isinstance(client.call(*large_read), ErrorReply), 10, "a reply above 64 MB to be refused")
 
 

@@ -43,14 +43,14 @@ a shard for every CPU of the Kubernetes node.
 {{- end -}}
 {{- end }}
 
-{{/* The argument of maxmemory, or nothing for no limit. The rule is that of docs/memory.md. */}}
+{{/* The argument of maxmemory, or nothing to leave it to the server. The rule is that of docs/memory.md. */}}
 {{- define "slotwise.maxmemory" -}}
 {{- $memory := include "slotwise.available" (dict "resources" .Values.resources "resource" "memory") | float64 -}}
 {{- $megabyte := mul 1024 1024 -}}
 {{- if kindIs "string" .Values.maxmemory -}}
-  {{ .Values.maxmemory }}
+  {{ ne .Values.maxmemory "auto" | ternary .Values.maxmemory "" }}
 {{- else if not (kindIs "invalid" .Values.maxmemory) -}}
-  {{ int64 .Values.maxmemory | default "" }}
+  {{ int64 .Values.maxmemory }}
 {{- else if $memory -}}
   {{- if lt (int64 $memory) (mul 64 $megabyte) -}}
     {{- fail (printf "resources gives a server %d bytes of memory, which leaves no room for data. Give it at least 64Mi." (int64 $memory)) -}}

@@ -71,8 +71,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "maxmemory",
         None,
-        Kind::Memory(0, u64::MAX),
-        "0",
+        Kind::MemoryOrAuto,
+        "auto",
         AtRunTime,
         Honoured,
     ),
