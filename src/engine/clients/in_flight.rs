@@ -1,6 +1,7 @@
 //! Counts the buffers of connections as in flight, and keeps input in the sockets while the allowance is used up.
 //!
-//! A client *stalls* if it neither reads its replies nor completes its request. Its buffers then count toward `maxmemory`, as in Redis.
+//! A client *stalls* if it neither reads its replies nor completes its request. Its buffers stay in flight, so they never evict a key or
+//! fail a write. `stalled.rs` closes such a client when memory is short.
 
 use crate::net::{Awaited, Connection};
 use slotwise_foundation::base::in_flight::Reserved;
@@ -8,8 +9,8 @@ use slotwise_foundation::base::sys;
 
 use crate::clients::Clients;
 use crate::clients::connections::stop_reading;
+use crate::clients::stalled::count_stalled;
 use crate::context::Context;
-use crate::core::TICK_MS;
 use crate::request::long_input::resume_reading;
 
 /// A client stalls after this time without progress.
@@ -95,21 +96,23 @@ fn update_exemption(cx: &Context, connection: &mut Connection) {
 pub fn measure(cx: &Context, connection: &mut Connection) {
     let (pacing, input) = (&connection.pacing, connection.input_memory());
     let may_hold = pacing.is_congested || input > 0 || connection.client.multi.is_some();
-    if may_hold || pacing.held_bytes != [0; 2] {
+    if may_hold || pacing.held_bytes > 0 {
         measure_held(cx, connection, input);
     }
-    let pacing = &mut connection.pacing;
-    pacing.input.set(if pacing.is_stalled { 0 } else { input });
+    connection.pacing.input.set(input);
     measure_results(cx, connection);
 }
 
 /// Counts the buffers that grow while the requests of a connection run.
 #[inline]
 pub fn measure_results(cx: &Context, connection: &mut Connection) {
-    // EXEC checks `maxmemory` only once, so most of a huge transaction has to count before that.
-    let bytes = connection.queued_memory().min(cx.allowance.limit);
-    let pacing = &mut connection.pacing;
-    pacing.queued.set(if pacing.is_stalled { 0 } else { bytes });
+    let mut bytes = connection.queued_memory();
+    // EXEC checks `maxmemory` only once, so most of a huge transaction has to count before that, unless it has been abandoned.
+    if bytes > cx.allowance.limit && !(connection.pacing.is_stalled || connection.state.is_closed())
+    {
+        bytes = cx.allowance.limit;
+    }
+    connection.pacing.queued.set(bytes);
     connection.output.measure();
 }
 
@@ -128,21 +131,19 @@ fn measure_held(cx: &Context, connection: &mut Connection, input: usize) {
     let bytes = output.owed().max(output.allocated()) + input + connection.queued_memory();
     let pacing = &mut connection.pacing;
     pacing.is_stalled &= is_held;
-    let mut held = [0; 2];
+    let mut held = 0;
     if is_held {
         if let Some(grant) = pacing.grant.as_mut().filter(|_| cx.has_backpressure()) {
             grant.set(grant.get().min(2 * bytes)); // announced bytes may never come
         }
-        held[0] = pacing.grant.as_ref().map_or(0, Reserved::get);
-        held[usize::from(pacing.is_stalled)] += bytes;
+        held = bytes + pacing.grant.as_ref().map_or(0, Reserved::get);
     }
-    let (before, all) = (pacing.held_bytes, &cx.server.observatory);
-    pacing.held_bytes = held;
-    for at in (0..2).filter(|at| held[*at] != before[*at]) {
-        let change = held[at].wrapping_sub(before[at]) as u64;
-        [&all.client_held_bytes, &all.stalled_bytes][at].add(cx.index, change);
+    let change = held.wrapping_sub(std::mem::replace(&mut pacing.held_bytes, held));
+    if change != 0 {
+        let held_by_all = &cx.server.observatory.client_held_bytes;
+        held_by_all.add(cx.index, change as u64);
     }
-    connection.output.set_unread(pacing.is_stalled);
+    count_stalled(cx, connection, bytes);
 }
 
 /// Whether the server waits for the rest of a request or transaction that is not short.
@@ -161,14 +162,14 @@ pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
         progress += connection.bytes_out + sys::queued_bytes(connection.fd, libc::TIOCOUTQ) as u64;
     } else if !is_uploading {
         pacing.progress = (u64::MAX, now_ms);
+        pacing.is_stalled = false;
         return;
     }
     if pacing.progress.0 != progress {
         (pacing.progress, connection.client.active_ms) = ((progress, now_ms), now_ms);
     }
-    let waited_ms = now_ms - pacing.progress.1;
-    pacing.is_stalled |= waited_ms >= STALL_MS;
-    cx.cron.has_idle_client |= waited_ms < STALL_MS + 2 * TICK_MS;
+    pacing.is_stalled = now_ms - pacing.progress.1 >= STALL_MS;
+    cx.cron.has_idle_client = true;
 }
 
 /// The bytes of the requests that have not run, with those that they have announced.

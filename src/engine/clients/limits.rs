@@ -41,7 +41,12 @@ impl Clients {
             let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
                 continue;
             };
+            // If this core itself was stalled, it has yet to read what the client sent meanwhile. So one check is not enough.
+            let had_stalled = connection.pacing.is_stalled;
             check_progress(cx, &mut connection);
+            if had_stalled && connection.pacing.is_stalled {
+                self.limit_stalled(cx, &mut connection);
+            }
             let timeout = i64::from(cx.config.timeout_seconds) * 1000;
             let idle = cx.clock.steady_ms() - connection.client.active_ms;
             if timeout > 0

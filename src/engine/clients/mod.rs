@@ -8,6 +8,7 @@
 //! - `blocked.rs`: blocked clients; `wait.rs` has WAIT and WAITAOF
 //! - `limits.rs`: `timeout` and `client-output-buffer-limit`; `memory.rs` has `maxmemory-clients`
 //! - `in_flight.rs`: counts the buffers of connections, and finds the clients that have stalled
+//! - `stalled.rs`: closes those clients when memory is short
 //! - `migration.rs`: connection migration between cores
 //! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` posts messages, keyspace events and invalidations
 //! - `delivery.rs`: writes such pushes to their clients
@@ -28,6 +29,7 @@ pub(crate) mod monitor;
 pub(crate) mod outbox;
 pub(crate) mod permissions;
 pub(crate) mod publish_barrier;
+mod stalled;
 pub(crate) mod steps;
 pub(crate) mod subscriptions;
 #[cfg(test)]

@@ -95,14 +95,12 @@ pub struct Output {
     /// The memory of the full blocks, and of what is being sent.
     full_memory: usize,
     sending_memory: usize,
-    /// All its memory, unless it `is_unread`.
+    /// All its memory, which is in flight.
     buffered: Buffered,
     /// What all its blocks reserve of the allowance, including those that are being sent.
     reserved_bytes: usize,
-    /// That reservation, unless it `is_unread`.
+    /// That reservation, as last counted.
     reserved: Reserved,
-    /// The client has stopped reading, so the output counts toward `maxmemory`.
-    is_unread: bool,
     /// The bytes that have left `current`, and those of inserted texts that take memory or reserve it.
     closed_bytes: usize,
     /// The number of blocks, counted like `taken`, that `adopt_strings` has checked.
@@ -185,16 +183,11 @@ impl Output {
         allocated(&self.current) + list + self.full_memory + self.sending_memory
     }
 
-    /// Counts that memory as in flight, if the client reads.
+    /// Counts that memory as in flight.
     #[inline]
     pub fn measure(&mut self) {
-        if self.is_unread {
-            self.buffered.set(0);
-            self.reserved.set(0);
-        } else {
-            self.buffered.set(self.allocated());
-            self.reserved.set(self.reserved_bytes);
-        }
+        self.buffered.set(self.allocated());
+        self.reserved.set(self.reserved_bytes);
     }
 
     /// Takes over the strings of new blocks whose keys have been deleted or overwritten since.
@@ -223,13 +216,6 @@ impl Output {
         gathered.chain(&self.full).filter_map(Block::text)
     }
 
-    /// Sets whether the client has stopped reading.
-    pub fn set_unread(&mut self, is_unread: bool) {
-        if !std::mem::replace(&mut self.is_unread, is_unread) && is_unread {
-            self.inserted_texts().for_each(Shared::count_as_stored);
-        }
-    }
-
     /// The bytes that have been written since the connection began, with shared ones as far as they reserve memory.
     #[inline]
     pub fn written(&self) -> usize {
@@ -252,9 +238,6 @@ impl Output {
 
     /// Appends bytes without copying them. A line end must follow.
     pub fn append_shared(&mut self, text: Shared) {
-        if self.is_unread {
-            text.count_as_stored();
-        }
         let before = std::mem::take(&mut self.current);
         self.full_bytes += before.len() + text.len();
         self.closed_bytes += before.len();

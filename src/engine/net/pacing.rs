@@ -31,8 +31,10 @@ pub struct Pacing {
     pub is_congested: bool,
     /// A number that changes whenever the client does what the server waits for, and when that last happened on the steady clock.
     pub progress: (u64, i64),
-    /// The bytes that are freed only when its client acts: those in flight, and those that count toward `maxmemory`.
-    pub held_bytes: [usize; 2],
+    /// The bytes that are freed only when its client acts.
+    pub held_bytes: usize,
+    /// The same bytes if its client has stalled and may be closed for them, and otherwise zero.
+    pub stalled_bytes: usize,
     /// Its client neither reads its replies nor completes its request.
     pub is_stalled: bool,
     /// Its client may not read before its requests have run, so they get no backpressure.

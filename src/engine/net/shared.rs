@@ -51,14 +51,4 @@ impl Shared {
             Shared::Message(_) | Shared::Reply(_) => None,
         }
     }
-
-    /// Makes it count toward `maxmemory`, because one of its receivers has stopped reading.
-    pub(super) fn count_as_stored(&self) {
-        match self {
-            Shared::Message(publication) => publication.memory.release(),
-            Shared::Reply(reply) => reply.memory.release(),
-            Shared::Value(text) => text.count_as_stored(),
-            Shared::Owned(_) => {}
-        }
-    }
 }

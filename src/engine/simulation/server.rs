@@ -310,6 +310,10 @@ impl Server {
             ("bytes to free", self.state.observatory.freeing.get().most),
             ("held bytes", self.state.observatory.client_held_bytes.get()),
             ("stalled bytes", self.state.observatory.stalled_bytes.get()),
+            (
+                "stalled clients",
+                self.state.observatory.stalled_clients.get(),
+            ),
             ("waiters for memory", self.has_waiters_for_memory().into()),
             (
                 "waiters",

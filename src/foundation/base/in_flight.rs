@@ -5,7 +5,6 @@
 //! Workers use [`InFlight`](super::accounting::InFlight) instead.
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 thread_local! {
     /// This thread's changes to all counts of each kind, modulo 2^64.
@@ -47,7 +46,7 @@ fn add_to_thread(kind: usize, change: u64) {
 
 /// Bytes that count until this is dropped.
 #[derive(Debug, Default)]
-pub struct Count<const KIND: usize>(AtomicUsize);
+pub struct Count<const KIND: usize>(usize);
 
 /// Allocated bytes that are in flight.
 pub type Buffered = Count<0>;
@@ -59,30 +58,25 @@ impl<const KIND: usize> Count<KIND> {
     #[inline]
     pub fn new(bytes: usize) -> Self {
         Self::replace(0, bytes);
-        Count(bytes.into())
+        Count(bytes)
     }
 
     /// The number of bytes.
     #[inline]
     pub fn get(&self) -> usize {
-        self.0.load(Relaxed)
+        self.0
     }
 
     /// Changes the number of bytes.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
-        Self::replace(std::mem::replace(self.0.get_mut(), bytes), bytes);
+        Self::replace(std::mem::replace(&mut self.0, bytes), bytes);
     }
 
     /// Counts this many more bytes, modulo 2^64.
     #[inline]
     pub fn add(&mut self, bytes: usize) {
         self.set(self.get().wrapping_add(bytes));
-    }
-
-    /// Sets a count that other threads share to zero.
-    pub fn release(&self) {
-        Self::replace(self.0.swap(0, Relaxed), 0);
     }
 
     /// The sum of the calling thread's changes, modulo 2^64.

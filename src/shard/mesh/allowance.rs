@@ -91,6 +91,12 @@ impl Allowance {
         }
     }
 
+    /// Leaves at least this many bytes of the total out of the load.
+    pub fn raise_baseline(&self, bytes: usize) {
+        let baseline = self.total().min(bytes);
+        self.baseline.fetch_max(baseline as i64, Relaxed);
+    }
+
     /// Queues a request.
     pub fn wait(&self, waiter: Waiter) {
         let mut queue = lock(&self.queue);
@@ -109,8 +115,7 @@ impl Allowance {
         if (1..=now_ms).contains(&self.deadline_ms.load(Relaxed)) {
             queue.stuck_intervals += 1;
             let is_stuck = queue.stuck_intervals.is_multiple_of(STUCK_INTERVALS);
-            let baseline = self.total().min(if is_stuck { usize::MAX } else { held });
-            self.baseline.fetch_max(baseline as i64, Relaxed);
+            self.raise_baseline(if is_stuck { usize::MAX } else { held });
             self.deadline_ms.store(0, Relaxed);
         }
         let room = limit

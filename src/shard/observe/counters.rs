@@ -317,7 +317,7 @@ core_counters! {
     certificate_denied,
     /// Commands refused because the user may not access a database.
     database_denied,
-    /// Clients closed because all of them took too much memory (`maxmemory-clients`). The engine adds.
+    /// Clients closed because all of them took too much memory (`maxmemory-clients`), or because they had stalled. The engine adds.
     evicted_clients,
     /// Active expiry stopped because its time was up. The engine adds.
     expire_capped,
@@ -444,8 +444,12 @@ pub struct Observatory {
     allocated: StripedSum,
     /// Bytes of memory for connections: input, output and the state of clients.
     pub client_bytes: StripedSum,
-    /// The part of that which counts toward `maxmemory` because its clients have stalled.
+    /// The memory of search cursors that nobody reads. It counts toward `maxmemory`.
     pub stalled_bytes: StripedSum,
+    /// The number of stalled clients that may be closed for their buffers.
+    pub stalled_clients: StripedSum,
+    /// The size of those buffers.
+    pub stalled_client_bytes: StripedSum,
     /// The memory in flight that is freed only when a client reads or sends.
     pub client_held_bytes: StripedSum,
     /// The memory that removed values are about to release.
@@ -485,6 +489,8 @@ impl Observatory {
             allocated: StripedSum::new(shards + 1),
             client_bytes: StripedSum::new(shards + 1),
             stalled_bytes: StripedSum::new(shards + 1),
+            stalled_clients: StripedSum::new(shards + 1),
+            stalled_client_bytes: StripedSum::new(shards + 1),
             client_held_bytes: StripedSum::new(shards + 1),
             freeing: FreeingSum::new(shards),
             allocator: AllocatorSampler::default(),

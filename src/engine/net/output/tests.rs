@@ -138,9 +138,6 @@ fn strings_reserve_their_length_up_to_a_limit_while_their_client_reads() {
     assert_eq!(reserved(&mut output), 2 * RESERVED_MAX - 1);
     output.gather();
     assert_eq!(reserved(&mut output), 2 * RESERVED_MAX - 1);
-    output.set_unread(true);
-    assert_eq!(reserved(&mut output), 0);
-    output.set_unread(false);
     output.end_send(&mut SpareBuffers::default());
     while output.can_send() {
         send_gathered(&mut output, usize::MAX);

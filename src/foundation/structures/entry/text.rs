@@ -12,17 +12,10 @@ use std::mem::ManuallyDrop;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed};
-use std::sync::atomic::{AtomicU8, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use crate::base::in_flight::{self, allocated};
 use crate::base::relocate::Relocator;
-
-/// The string counts toward `maxmemory`, and will count as in flight if its readers outlive its owners.
-const STORED: u8 = 0;
-/// Only readers are left, and the string counts as in flight.
-const IN_FLIGHT: u8 = 1;
-/// The client of a reader has stopped reading, so the string counts toward `maxmemory` until it is freed.
-const ALWAYS_STORED: u8 = 2;
 
 /// What the handles of a string point to.
 #[derive(Debug)]
@@ -30,8 +23,8 @@ pub(super) struct Content {
     pub(super) bytes: Vec<u8>,
     /// The number of handles that are a [`Text`].
     owners: AtomicU32,
-    /// [`STORED`], [`IN_FLIGHT`] or [`ALWAYS_STORED`].
-    account: AtomicU8,
+    /// Only readers are left, so the string does not count toward `maxmemory`.
+    is_in_flight: AtomicBool,
 }
 
 impl Content {
@@ -42,7 +35,7 @@ impl Content {
 
     #[inline]
     fn leave_in_flight_account(&mut self) {
-        if std::mem::replace(self.account.get_mut(), STORED) == IN_FLIGHT {
+        if std::mem::take(self.is_in_flight.get_mut()) {
             in_flight::uncount_buffered(allocated(&self.bytes));
         }
     }
@@ -51,12 +44,8 @@ impl Content {
     fn remove_owner(&self) {
         let was_last_owner = self.owners.fetch_sub(1, AcqRel) == 1;
         // What another thread counts as in flight would never be published. The string then stays in the account of stored data.
-        if was_last_owner
-            && in_flight::is_thread_published()
-            && (self.account)
-                .compare_exchange(STORED, IN_FLIGHT, Relaxed, Relaxed)
-                .is_ok()
-        {
+        if was_last_owner && in_flight::is_thread_published() {
+            self.is_in_flight.store(true, Relaxed);
             in_flight::count_buffered(allocated(&self.bytes));
         }
     }
@@ -83,7 +72,7 @@ impl Text {
         Text(Arc::new(Content {
             bytes,
             owners: AtomicU32::new(1),
-            account: AtomicU8::new(STORED),
+            is_in_flight: AtomicBool::new(false),
         }))
     }
 
@@ -205,13 +194,6 @@ impl TextReader {
     pub fn into_inner(self) -> Option<Vec<u8>> {
         Arc::into_inner(self.0).map(Content::into_bytes)
     }
-
-    /// Makes the string count toward `maxmemory` even when no key holds it, because the client has stopped reading.
-    pub fn count_as_stored(&self) {
-        if self.0.account.swap(ALWAYS_STORED, Relaxed) == IN_FLIGHT {
-            in_flight::uncount_buffered(allocated(&self.0.bytes));
-        }
-    }
 }
 
 impl Deref for TextReader {
@@ -265,24 +247,6 @@ mod tests {
         assert_eq!(bytes_in_flight(), LENGTH);
         assert_eq!(reader.take_if_unique(), Some(vec![b'x'; LENGTH]));
         assert_eq!(bytes_in_flight(), 0);
-    }
-
-    #[test]
-    fn the_string_of_a_stalled_client_is_not_in_flight() {
-        for stalls_first in [true, false] {
-            let owner = text();
-            let reader = owner.reader();
-            if stalls_first {
-                reader.count_as_stored();
-            }
-            drop(owner);
-            if !stalls_first {
-                reader.count_as_stored();
-            }
-            assert_eq!(bytes_in_flight(), 0);
-            drop(reader);
-            assert_eq!(bytes_in_flight(), 0);
-        }
     }
 
     #[test]
