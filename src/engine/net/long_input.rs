@@ -4,6 +4,9 @@
 //! copied. While much of it is missing the kernel writes directly into that memory, a step at a time. The data before and after
 //! it stays in the connection's input. The memory is reserved at once, so that it never grows by copying; until bytes arrive it
 //! only takes address space, and does not count as used.
+//!
+//! In a large request, every argument that is too long for a key's entry moves to memory of its own once it has arrived. That copy
+//! takes the place of the one that would store it, so the server does not hold the request and its values at the same time.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -12,7 +15,7 @@ use slotwise_foundation::base::allocator::Uncounted;
 use slotwise_foundation::base::in_flight::allocated;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::request::APART_MAX;
-use slotwise_foundation::structures::entry::Text;
+use slotwise_foundation::structures::entry::{INLINE_MAX, Text};
 
 /// Arguments of at least this length are stored separately, unless they arrive at once.
 pub const LONG_MIN: usize = 32 * 1024;
@@ -67,6 +70,10 @@ impl LongStreak {
 pub struct LongInput {
     /// Complete arguments.
     arguments: Vec<Text>,
+    /// Their total length.
+    argument_bytes: usize,
+    /// The memory that they have allocated.
+    argument_memory: usize,
     coming: Option<Coming>,
 }
 
@@ -142,9 +149,26 @@ impl LongInput {
     fn end(&mut self) -> bool {
         let done = self.coming.take_if(|coming| coming.ended == LINE_END);
         let is_whole = done.is_some();
-        self.arguments
-            .extend(done.map(|done| Text::new(done.bytes)));
+        if let Some(done) = done {
+            self.push(done.bytes);
+        }
         is_whole
+    }
+
+    /// Copies a complete argument, and returns its number. `None` if it is short, or there are too many already.
+    pub fn store(&mut self, argument: &[u8]) -> Option<usize> {
+        let number = self.arguments.len();
+        if argument.len() <= INLINE_MAX || number + usize::from(self.is_coming()) >= APART_MAX {
+            return None;
+        }
+        self.push(argument.to_vec());
+        Some(number)
+    }
+
+    fn push(&mut self, argument: Vec<u8>) {
+        self.argument_bytes += argument.len();
+        self.argument_memory += allocated(&argument) + Text::HEADER_BYTES;
+        self.arguments.push(Text::new(argument));
     }
 
     /// The complete arguments.
@@ -168,12 +192,12 @@ impl LongInput {
     /// Its part of `used_memory`.
     pub fn allocated(&self) -> usize {
         let coming = self.coming.as_ref().map_or(0, |it| allocated(&it.bytes));
-        self.arguments.iter().map(|it| allocated(it)).sum::<usize>() + coming - self.missing()
+        allocated(&self.arguments) + self.argument_memory + coming - self.missing()
     }
 
     /// Number of bytes of the complete arguments.
     pub fn argument_bytes(&self) -> usize {
-        self.arguments.iter().map(|text| text.len()).sum()
+        self.argument_bytes
     }
 
     /// The memory of arguments that did not become values, to be freed incrementally.

@@ -4,6 +4,7 @@
 //! - `connection.rs`: a connection as its core keeps it
 //! - `exposure.rs`: the shards whose writes a connection's next output may reveal
 //! - `group.rs`: the batches of several connections that travel together
+//! - `kept_input.rs`: the input that cannot run yet, and the growth of its buffer
 //! - `long_input.rs`: long arguments of the request at the head of a connection's input
 //! - `output.rs`: replies on their way to a client: filled at one end, sent from the other, in blocks
 //! - `pacing.rs`: what backpressure keeps for each connection
@@ -16,6 +17,7 @@ mod batch;
 mod connection;
 mod exposure;
 mod group;
+mod kept_input;
 mod long_input;
 mod output;
 mod pacing;

@@ -15,6 +15,9 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::request::parse::{Item, Reading};
 
+/// The most arguments for which a core keeps room between requests. That room counts toward `maxmemory`.
+const SPANS_KEPT_MAX: usize = 64 * 1024;
+
 /// Requests that were parsed together. The core reuses these vectors, so that parsing does not allocate.
 #[derive(Default)]
 pub(crate) struct Requests {
@@ -30,6 +33,9 @@ impl Requests {
     /// Removes the requests, so that the next ones can be parsed.
     #[inline(always)]
     pub fn clear(&mut self) {
+        if self.spans.capacity() > SPANS_KEPT_MAX {
+            self.spans = Vec::new();
+        }
         self.spans.clear();
         self.items.clear();
     }

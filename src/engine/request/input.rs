@@ -1,6 +1,7 @@
 //! A connection's input: runs received bytes in place, keeps those that have to wait, and limits them.
 
 use crate::net::{Connection, LongStreak};
+use slotwise_foundation::base::allocator;
 use slotwise_foundation::base::seldom::Seldom;
 
 use crate::clients::Clients;
@@ -17,6 +18,8 @@ const BACKLOG_MAX: usize = 1 << 20;
 const BACKLOG_LOW: usize = BACKLOG_MAX / 2;
 /// Most unexecuted input of a connection, whatever `client-query-buffer-limit` says: offsets into it have 32 bits.
 const INPUT_MAX: u64 = u32::MAX as u64 - (1 << 20);
+/// Input of this size returns to the system at once if it has been copied. That takes less time than the copy did.
+const RELEASED_BYTES_MIN: usize = 16 << 20;
 
 /// Limits the log lines about clients with too much input, which can be caused without a password.
 static TOO_LONG: Seldom = Seldom::new();
@@ -68,7 +71,9 @@ impl Clients {
             };
         // Between cores, each argument needs several more entries of the size that the parser has for it.
         let copied = connection.queued_memory() + 4 * connection.parser.held_bytes();
-        let is_long = bytes as u64 > most || cx.exhausts_address_space(copied);
+        let is_long = bytes as u64 > most
+            || cx.exhausts_address_space(copied)
+            || bytes > cx.allowance.limit && cx.do_buffers_fill_process();
         if (is_long || connection.pending_input() as u64 > INPUT_MAX)
             && !connection.client.primary
             && !connection.state.is_closed()
@@ -145,6 +150,10 @@ impl Core {
         (connection.input, connection.input_at) = (input, at);
         if connection.client.primary {
             self.following.keep(connection.split_input(used));
+        } else if used >= RELEASED_BYTES_MIN && connection.state.is_waiting() {
+            // A copy of the request is about to run on other shards. The memory of the original must be free for what it stores.
+            drop(connection.consumed(used));
+            allocator::purge();
         } else {
             self.cx.free_texts(connection.consumed(used).into_iter());
         }

@@ -99,7 +99,7 @@ pub fn keep_unfinished(cx: &mut Context, connection: &mut Connection, rest: &[u8
         return connection.keep_input(rest);
     }
     let was_coming = connection.receives_apart();
-    connection.begin_long(rest);
+    connection.keep_parsed(rest);
     if connection.receives_apart() && !was_coming {
         stop_reading(cx, connection); // `resume_reading` continues with plain reads
         if is_limited {

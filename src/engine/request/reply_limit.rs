@@ -10,6 +10,8 @@ use crate::context::Context;
 const ADDRESS_BYTES_MIN: usize = 16 << 20;
 /// The address space for each core's stack, receive buffers and allocator arena.
 const CORE_ADDRESS_BYTES: u64 = 12 << 20;
+/// A client may have this many bytes of unsent replies even if the process is nearly out of memory.
+const REPLY_BYTES_MIN: usize = 2 << 20;
 /// Writes may exceed the limit by this fraction.
 const GRACE_DIVISOR: usize = 4;
 
@@ -33,7 +35,9 @@ impl Context {
         reached_at: &mut usize,
     ) -> Verdict {
         // A shared string takes memory once its key changes.
-        if !self.endangers_process(memory.max(unsent.min(ADDRESS_BYTES_MIN))) {
+        let is_at_limit = self.endangers_process(memory.max(unsent.min(ADDRESS_BYTES_MIN)))
+            || memory >= REPLY_BYTES_MIN && self.do_buffers_fill_process();
+        if !is_at_limit {
             *reached_at = 0;
             return Verdict::Run;
         }
@@ -62,6 +66,18 @@ impl Context {
         bytes >= ADDRESS_BYTES_MIN
             && self.address_space != u64::MAX
             && self.lacks_room(bytes, self.address_space.saturating_sub(fixed) / 4 * 3)
+    }
+
+    /// Whether the process is nearly out of memory because of the buffers of all clients. Backpressure does not prevent that, because
+    /// it gives way to clients that read slowly or not at all.
+    #[cold]
+    pub fn do_buffers_fill_process(&self) -> bool {
+        if self.links.allowance.total() <= self.allowance.limit {
+            return false;
+        }
+        self.publish_memory();
+        let in_flight = self.server.observatory.in_flight_memory();
+        self.server.is_filled_by(in_flight)
     }
 
     #[cold]

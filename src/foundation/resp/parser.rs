@@ -53,6 +53,8 @@ pub struct Parser {
     at: usize,
     /// Arguments read so far, relative to the start of the request.
     spans: Vec<Span>,
+    /// The number of those that [`Parser::move_apart`] has offered to its caller.
+    offered: usize,
 }
 
 impl Parser {
@@ -77,6 +79,52 @@ impl Parser {
         }
     }
 
+    /// Whether a request has begun, and some of its arguments have not arrived whole.
+    pub fn awaits_arguments(&self) -> bool {
+        self.args_left > 0
+    }
+
+    /// Offers the arguments that have arrived since the last call to `store`, which may copy one and return its number among the
+    /// arguments that lie apart. Those arguments are removed from `input`, which begins with the half-read request.
+    ///
+    /// Returns by how many bytes the input has become shorter. The request cannot be read from its first byte again afterwards.
+    pub fn move_apart(
+        &mut self,
+        input: &mut [u8],
+        mut store: impl FnMut(&[u8]) -> Option<usize>,
+    ) -> usize {
+        let mut removed = 0;
+        // The bytes from here on have yet to move forward by `removed`.
+        let mut unmoved = 0;
+        let new_spans = self.spans[self.offered..].iter_mut();
+        for span in new_spans.filter(|span| span.start < APART_FROM) {
+            let start = span.start as usize;
+            let end = start + span.length as usize;
+            let Some(number) = store(&input[start..end]) else {
+                span.start -= removed as u32;
+                continue;
+            };
+            if removed > 0 {
+                input.copy_within(unmoved..start, unmoved - removed);
+            }
+            span.start = APART_FROM + number as u32;
+            removed += end - start;
+            unmoved = end;
+        }
+        if removed > 0 {
+            input.copy_within(unmoved.., unmoved - removed);
+        }
+        self.at -= removed;
+        self.offered = self.spans.len();
+        removed
+    }
+
+    /// An estimate of the input that will follow the next argument of the half-read request, from the mean of the earlier ones.
+    pub fn expected_bytes(&self) -> usize {
+        let mean_bytes = self.at.checked_div(self.spans.len()).unwrap_or(0);
+        mean_bytes.saturating_mul(self.args_left.saturating_sub(1) as usize)
+    }
+
     /// A request of so many bytes that has been read does not run now: it is given out again.
     pub fn put_back(&mut self, length: usize, spans: &[Span]) {
         self.restart();
@@ -90,6 +138,7 @@ impl Parser {
         self.args_left = 0;
         self.bulk = None;
         self.spans.clear();
+        self.offered = 0;
     }
 
     /// Bytes of memory held for a half-read request.
@@ -172,7 +221,16 @@ impl Parser {
     ) -> Parsed {
         let mut held = std::mem::take(&mut self.spans);
         let outcome = self.multibulk(input, 0, limits, &mut held);
+        if matches!(outcome, Parsed::Request(_)) {
+            self.offered = 0;
+        }
         match outcome {
+            // The spans of many short arguments are nearly as large as the arguments, so they are not copied.
+            Parsed::Request(_)
+                if from == 0 && spans.is_empty() && held.len() > spans.capacity() =>
+            {
+                *spans = held
+            }
             Parsed::Request(_) => spans.extend(held.iter().map(|span| Span {
                 start: match span.start {
                     apart @ APART_FROM.. => apart,

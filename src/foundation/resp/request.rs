@@ -12,6 +12,8 @@ use crate::structures::entry::Text;
 pub const APART_FROM: u32 = u32::MAX - APART_MAX as u32;
 /// So many of them a request has at most.
 pub const APART_MAX: usize = 1 << 20;
+/// From this size on, a request is not copied more often than it must be, even if that takes some time or parallelism.
+pub const LARGE_REQUEST_BYTES: usize = 4 << 20;
 
 /// Where an argument lies within the bytes of its request or batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,6 +255,16 @@ impl<'a> Args<'a> {
     #[inline]
     pub fn has_long(&self) -> bool {
         !self.apart.is_empty() && self.spans.iter().any(|span| span.start >= APART_FROM)
+    }
+
+    /// Whether one of these arguments has memory of its own, or all together have [`LARGE_REQUEST_BYTES`].
+    #[inline]
+    pub fn is_large(&self) -> bool {
+        match self.spans {
+            _ if self.has_long() => true,
+            [first, .., last] => (last.start - first.start) as usize >= LARGE_REQUEST_BYTES,
+            _ => false,
+        }
     }
 
     /// All arguments that lie apart.

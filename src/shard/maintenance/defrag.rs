@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::observe::{CoreCounters, Observatory};
 use crate::{ServerState, Shard};
 use slotwise_foundation::base::allocator::{self, Fragmentation};
+use slotwise_foundation::base::budget::process_bytes_max;
 use slotwise_foundation::base::clock::{TickScale, ticks};
 use slotwise_foundation::base::relocate::{Cursor, Relocator};
 use slotwise_foundation::config::Config;
@@ -184,7 +185,11 @@ impl Pass {
 }
 
 fn exceeds_thresholds(fragmentation: Fragmentation, config: &Config, is_running: bool) -> bool {
-    let ignored = config.active_defrag_ignore_bytes;
+    /// Holes of this fraction of the available memory are never ignored, because they could take a small container beyond its limit.
+    const AVAILABLE_DIVISOR: u64 = 16;
+    let ignored = config
+        .active_defrag_ignore_bytes
+        .min(process_bytes_max() / AVAILABLE_DIVISOR);
     match is_running {
         true => fragmentation.bytes > ignored / HYSTERESIS,
         false => {

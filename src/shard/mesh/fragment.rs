@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use slotwise_foundation::base::bytes::append;
 use slotwise_foundation::base::in_flight::{Buffered, allocated};
 use slotwise_foundation::resp::ErrorReply;
-use slotwise_foundation::resp::request::{APART_FROM, Args, Caller, KeyHash, Span};
+use slotwise_foundation::resp::request::{APART_FROM, APART_MAX, Args, Caller, KeyHash, Span};
 use slotwise_foundation::structures::entry::Text;
 use slotwise_foundation::structures::table::{prefetch, prefetch_spare};
 use slotwise_store::keyspace::watch::WatchToken;
@@ -617,9 +617,14 @@ impl Fragment {
     #[cold]
     fn copy_apart(&mut self, (bytes, spans): (&[u8], &[Span]), apart: &[Text]) {
         let args = Args::new(bytes, spans, Caller::default()).with_apart(apart);
+        let short_spans = spans.iter().filter(|span| span.start < APART_FROM);
+        self.bytes
+            .reserve(short_spans.map(|span| span.length as usize).sum());
+        self.spans.reserve(spans.len());
         for index in 0..args.len() {
             let bytes = args.get(index);
-            let start = match args.text(index) {
+            // The requests of a transaction may together have more long arguments than a span can name.
+            let start = match args.text(index).filter(|_| self.apart.len() < APART_MAX) {
                 Some(text) => {
                     self.apart.push(text.clone());
                     APART_FROM + self.apart.len() as u32 - 1

@@ -18,6 +18,8 @@ const REPLICA_CLASS: usize = 1;
 /// Bytes of one shard's effects that may wait for this core, at least. Backpressure begins far earlier, so only a huge transaction
 /// or script reaches it.
 const UNMERGED_LIMIT_MIN: usize = 2 << 30;
+/// No replica is closed for a shortage of memory if that would free less than this.
+const ENDANGERING_BYTES_MIN: u64 = 4 << 20;
 
 static THROTTLED: Seldom = Seldom::new();
 
@@ -102,12 +104,17 @@ impl Replicas {
         let soft_seconds = cx.config.client_output_buffer_limit[REPLICA_CLASS].soft_seconds;
         let has_lagged_too_long =
             replica.over_soft_ms > 0 && now_ms - replica.over_soft_ms > soft_seconds as i64 * 1000;
-        if !exceeds(limits.hard) && !has_lagged_too_long {
+        // In a small container, the default limits are more than the data leaves free. Closing frees what exceeds the backlog.
+        let own_bytes = unsent_bytes.saturating_sub(cx.config.repl_backlog_size);
+        let endangers_process =
+            own_bytes >= ENDANGERING_BYTES_MIN && cx.server.is_filled_by(own_bytes);
+        if !exceeds(limits.hard) && !has_lagged_too_long && !endangers_process {
             return;
         }
         let could_throttle =
             !cx.config.repl_throttling_enabled && stream.has_flows() && !replica.facts.is_backup();
         let advice = match could_throttle {
+            _ if endangers_process => " Its unsent writes do not fit into the available memory.",
             true => {
                 " If this replica works but is slower than its primary, 'repl-throttling-enabled yes' makes writers wait for it."
             }

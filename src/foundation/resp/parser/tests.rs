@@ -243,3 +243,46 @@ fn lengths_are_canonical_numbers() {
         ));
     }
 }
+
+#[test]
+fn arguments_that_move_apart_leave_the_others_readable() {
+    let words: [&[u8]; 6] = [
+        b"RPUSH",
+        b"first long one",
+        b"",
+        b"second long one",
+        b"short",
+        b"last long one",
+    ];
+    let wire = crate::resp::request::encode_command(&words);
+    let limits = Limits {
+        bulk_max: 100,
+        authenticated: true,
+    };
+    for piece_bytes in 1..wire.len() {
+        let mut parser = Parser::default();
+        let mut input = Vec::new();
+        let mut spans = Vec::new();
+        let mut apart = Vec::new();
+        for piece in wire.chunks(piece_bytes) {
+            input.extend_from_slice(piece);
+            if parser.next(&input, 0, limits, &mut spans) == Parsed::Request(input.len()) {
+                break;
+            }
+            let removed = parser.move_apart(&mut input, |argument| {
+                (argument.len() > 5).then(|| {
+                    apart.push(crate::structures::entry::Text::new(argument.to_vec()));
+                    apart.len() - 1
+                })
+            });
+            input.truncate(input.len() - removed);
+        }
+        let args =
+            crate::resp::request::Args::new(&input, &spans, Default::default()).with_apart(&apart);
+        assert_eq!(
+            args.iter_from(0).collect::<Vec<_>>(),
+            words,
+            "{piece_bytes}"
+        );
+    }
+}
