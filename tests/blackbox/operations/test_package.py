@@ -99,7 +99,8 @@ def test_the_package_keeps_data_and_configuration_until_it_is_purged(built, shar
             assert client.call("GET", "key") == b"value", "after the upgrade"
             assert client.must("CONFIG", "GET", "maxmemory")[1] == b"104857600"
         root.run("dpkg", "--purge", "slotwise")
-        for left in (settings.parent, data, root.path / "usr" / "bin" / "slotwise"):
+        assert any(data.iterdir()), "a purge keeps the data"
+        for left in (settings.parent, root.path / "usr" / "bin" / "slotwise"):
             assert not left.exists(), f"{left} is gone"
         assert not list((root.path / "var/lib/systemd").glob("deb-systemd-helper-*/**/slotwise*")), "the recorded unit state is gone"
 
