@@ -107,13 +107,21 @@ pub fn measure(cx: &Context, connection: &mut Connection) {
 #[inline]
 pub fn measure_results(cx: &Context, connection: &mut Connection) {
     let mut bytes = connection.queued_memory();
-    // EXEC checks `maxmemory` only once, so most of a huge transaction has to count before that, unless it has been abandoned.
-    if bytes > cx.allowance.limit && !(connection.pacing.is_stalled || connection.state.is_closed())
-    {
+    // EXEC checks `maxmemory` only once, so most of a huge transaction has to count before that.
+    if bytes > cx.allowance.limit && !is_transaction_abandoned(connection) {
         bytes = cx.allowance.limit;
     }
     connection.pacing.queued.set(bytes);
     connection.output.measure();
+}
+
+/// Whether the commands that MULTI has queued are unlikely ever to run.
+#[cold]
+fn is_transaction_abandoned(connection: &Connection) -> bool {
+    let multi = connection.client.multi.as_ref();
+    multi.is_some_and(|multi| multi.refused)
+        || connection.pacing.is_stalled
+        || connection.state.is_closed()
 }
 
 /// Counts the buffers that the server cannot free by working.

@@ -713,7 +713,8 @@ fn get_answers_names_patterns_and_aliases_once() {
 
 #[test]
 fn set_accepts_the_current_value_of_every_directive_that_is_not_immutable() {
-    let config = read("enable-protected-configs yes\n");
+    // CONFIG GET shows `maxmemory auto` as a size, and setting that size makes it explicit.
+    let config = read("enable-protected-configs yes\nmaxmemory 0\n");
     let settable = all().iter().filter(|one| one.change != Change::AtStart);
     let values: Vec<_> = settable
         .map(|one| (one.name, shown(&config, one.name)))

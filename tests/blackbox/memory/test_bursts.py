@@ -135,12 +135,13 @@ def test_shared_messages_arrive_whole_and_in_order(server, client, resp):
 
 
 @pytest.mark.shards(1, 4)
-def test_a_client_that_does_not_read_stops_no_other_and_counts_as_in_redis(cache):
+def test_a_client_that_does_not_read_stops_no_other_and_evicts_nothing(cache):
     with cache.client() as slow, cache.client() as other:
         slow.send_raw(encode("LRANGE", "list", 0, -1) * 60)
-        wait_until(lambda: field(cache, "used_memory") > LIMIT or field(cache, "evicted_keys") > 0, 20, "its replies")
+        wait_until(lambda: field(cache, "used_memory") > LIMIT or field(cache, "evicted_clients") > 0, 20, "its replies")
         assert len(other.call("LRANGE", "list", 0, -1)) == burst_kit.ELEMENTS
-        wait_until(lambda: field(cache, "evicted_keys") > 0 and field(cache, "mem_in_flight") < MIB, 60, "its output to count")
+        wait_until(lambda: field(cache, "evicted_clients") == 1 and field(cache, "mem_in_flight") < MIB, 60, "the client to be closed")
+        assert field(cache, "evicted_keys") == 0
 
 
 @pytest.mark.shards(1, 4)

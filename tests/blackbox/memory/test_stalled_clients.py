@@ -88,6 +88,15 @@ def test_an_abandoned_transaction_is_closed(servers):
 
 
 @pytest.mark.shards(2)
+def test_a_transaction_that_does_not_fit_leaves_the_room_to_others(servers):
+    with servers.slotwise(*options("noeviction")) as server, server.client() as client, server.client() as stalled:
+        fill(client)
+        replies = stalled.pipeline([("MULTI",), *[("SET", "copy", bytes(100_000))] * 600])
+        assert any(reply.startswith(b"OOM") for reply in replies)
+        write_until_closed(server, client)
+
+
+@pytest.mark.shards(2)
 def test_a_tls_client_that_does_not_read_is_closed(servers, tmp_path):
     tls_kit.issue_certificates(tmp_path)
     with tls_kit.with_tls_port(servers.slotwise, tmp_path, *options()) as server, server.client() as client:
