@@ -406,6 +406,10 @@ fn end_asking(client: &mut Client, previous: Option<&'static Registered>) {
 
 /// Queues a command between MULTI and EXEC.
 pub fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
+    // As in Redis, a transaction that can no longer run takes no further memory.
+    if multi.refused {
+        return;
+    }
     multi.input_bytes += args
         .iter_from(0)
         .map(|it| it.len() + size_of::<usize>())

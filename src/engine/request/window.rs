@@ -242,7 +242,7 @@ impl<'a> Window<'a> {
             // The shares of a request cannot be refused, so a write that may be out of memory is not divided.
             Run::Keys { step, .. }
                 if (args.len() - 1).is_multiple_of(step.into())
-                    && !(args.has_long() || self.may_lack_memory(flags)) =>
+                    && !(args.is_large() || self.may_lack_memory(flags)) =>
             {
                 // The events of its shares would have the same position.
                 if self.has_listener(command, args) {
