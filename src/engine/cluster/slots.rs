@@ -299,8 +299,25 @@ pub fn redirection_on_held<'a>(
         .inspect(|error| cx.note_redirection(shard, keys[0], error))
 }
 
-/// The same for a blocked request that is about to run again. Its key may have changed because it was moved to another node,
-/// and the shard may know of a new owner before the client's home core does.
+/// The error for a command of a transaction if it needs a compaction rule that an earlier MIGRATE of that transaction has split. EXEC
+/// is routed only once, before that MIGRATE.
+#[cold]
+pub fn split_rule_on_held(
+    cx: &Context,
+    held: &[ShardGuard],
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> Option<ErrorReply> {
+    cx.slots.map()?;
+    let (keys, request) = routing_of(cx.scripting.scripts(), &args.caller, once((command, *args)));
+    let owner = cx.owner_of(keys.first()?);
+    let shard = held.iter().find(|shard| shard.index == owner)?;
+    let is_split = presence(shard, &keys, &request).has_split_rule;
+    is_split.then_some(ErrorReply::TRY_AGAIN)
+}
+
+/// The same as [`redirection_on_held`] for a blocked request that is about to run again. Its key may have changed because it was moved to
+/// another node, and the shard may know of a new owner before the client's home core does.
 pub fn redirection_of_waiter(
     cx: &Context,
     held: &[&mut Shard],

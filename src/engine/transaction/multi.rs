@@ -26,7 +26,7 @@ use crate::clients::monitor::{monitor_lines, send_to_monitors};
 use crate::clients::permissions::check_again;
 use crate::cluster::exec::needs_key_count;
 use crate::cluster::migrate_wait::{CommitWait, MigrateCheck};
-use crate::cluster::slots::redirection_on_held;
+use crate::cluster::slots::{redirection_on_held, split_rule_on_held};
 use crate::context::{Context, Held, begin_unit_on, shard_for};
 use crate::core::Core;
 use crate::eviction::Room;
@@ -60,6 +60,8 @@ pub(crate) struct Exec {
     pub started: bool,
     /// Its shards need the new slot map before they are released.
     pub changes_slots: bool,
+    /// One of the commands that it has begun is a MIGRATE.
+    pub has_migrated: bool,
     /// In lossless mode: when its MIGRATE commands may send keys.
     pub migrate_check: Option<MigrateCheck>,
     /// Set while it waits for the commit of those keys, before it has started.
@@ -251,6 +253,7 @@ impl Core {
             is_over_budget: false,
             started: false,
             changes_slots: false,
+            has_migrated: false,
             migrate_check: None,
             commit_wait: None,
             barriers: Vec::new(),
@@ -351,9 +354,13 @@ impl Core {
                 exec.is_over_budget |=
                     verdict == Verdict::Close || bytes > self.cx.reply_budget(connection);
             }
-            let refusal = refusal
+            let mut refusal = refusal
                 .map(|it| it.into_exec_reply())
                 .or(is_too_large.then_some(ErrorReply::REPLIES_OVER_BUDGET));
+            if exec.has_migrated && refusal.is_none() {
+                refusal = split_rule_on_held(&self.cx, &exec.held, queued.command, &args);
+            }
+            exec.has_migrated |= queued.command.spec.flags.has(Flags::MOVES_KEYS);
             if let Some(error) = refusal {
                 self.cx.failed(queued.command, &error, &mut exec.out, start);
                 exec.mute(connection.client.reply_mode, start);

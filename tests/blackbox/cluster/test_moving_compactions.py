@@ -86,6 +86,20 @@ def test_writes_wait_until_the_series_of_a_rule_are_together_again(clusters, ord
     assert buckets(replica, SUM) == buckets(target, SUM) == [(0, 1), (10, 2)]
 
 
+@pytest.mark.parametrize("write", WRITES, ids=lambda write: write[0])
+def test_a_write_fails_after_its_transaction_has_moved_a_destination(clusters, write):
+    source, target = form(clusters, "ss")
+    create(source)
+    open_slot(source, target)
+    with source.client() as client:
+        migrate = ("MIGRATE", "127.0.0.1", target.port, SUM, 0, 60000)
+        moved, refused, kind = client.pipeline([("MULTI",), migrate, write, ("TYPE", RAW), ("EXEC",)])[-1]
+    assert (moved, kind) == (b"OK", b"TSDB-TYPE") and refused.startswith(b"TRYAGAIN")
+    assert_refuses_writes(source)
+    move(source, target, RAW, MAX)
+    finish_and_check(source, target)
+
+
 def test_latest_needs_the_source(clusters):
     source, target = form(clusters, "ss")
     create(source)
