@@ -35,7 +35,7 @@ pub struct Restrictions {
     pub unsynced: bool,
     /// A command with one of these flags may be refused: only for such a command are the restrictions checked one by one.
     pub refused: Flags,
-    /// Some log is slow: reads note which unsaved changes their replies depend on.
+    /// Some log is slow, or the journal fails: reads note which unsaved changes their replies depend on.
     pub notes_reads: bool,
     /// There are fewer good replicas than `min-replicas-to-write`.
     pub lacks_replicas: bool,

@@ -26,6 +26,7 @@ use crate::idle::Idle;
 use crate::messages::has_mail;
 use crate::persistence::log::Aof;
 use crate::persistence::rewrite::Rewriting;
+use crate::persistence::slow_disk::journal_inspector;
 use crate::persistence::snapshot::Saving;
 use crate::purge::purge_if_due;
 use crate::questions::Questions;
@@ -112,6 +113,7 @@ impl Core {
         )));
         let mut cx = Context::new(parts.shard, ring, parts.links, parts.server, parts.users);
         cx.config = parts.config;
+        cx.journal().set_inspector(journal_inspector(cx.table));
         let mut core = Core {
             clients: Clients::default(),
             cpus: parts.cpus,

@@ -241,6 +241,7 @@ impl Core {
         self.cx.clock.begin_turn();
         self.exchange.begin_turn();
         self.clients.update_restrictions(&mut self.cx);
+        self.aof.follow_journal_trouble(&mut self.cx);
         self.cx.update_unsynced();
         if self.cx.restrictions.busy {
             self.clients.abandon_publish_barriers(&mut self.cx);

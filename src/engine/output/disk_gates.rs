@@ -58,7 +58,7 @@ impl Aof {
     #[inline]
     pub fn awaits_disk(&self, cx: &Context, connection: &Connection) -> bool {
         let unlogged = connection.unlogged;
-        cx.restrictions.notes_reads && unlogged.round == cx.round.number()
+        cx.restrictions.notes_reads && self.slow && unlogged.round == cx.round.number()
             || !cx.links.commits.includes(unlogged.commit)
     }
 
@@ -387,6 +387,16 @@ impl Aof {
         self.slow = true;
         cx.round.begin_gating();
         cx.restrictions.notes_reads = !cx.journal().is_open();
+    }
+
+    /// Lets requests record the slots that they read for as long as the disk refuses the journal's appends. Call this in each iteration,
+    /// after `Context::update_disk_trouble`.
+    #[inline]
+    pub fn follow_journal_trouble(&self, cx: &mut Context) {
+        if (cx.restrictions.trouble.is_some() || cx.restrictions.notes_reads) && !self.slow {
+            let health = cx.server.persistence.log.health.summary();
+            cx.restrictions.notes_reads = health.appends_fail() && cx.journal().is_open();
+        }
     }
 
     /// Places the disk hold on the output of all connections.

@@ -7,6 +7,8 @@
 //! output depends on have been appended, on whichever core they ran. So the gate waits until the watermark reaches the last position of the
 //! shards that the output reveals. The exception is a split transaction that some shard has not logged yet: the gate first waits for that,
 //! and gets its position afterwards. Requests take the same routes as with the other policies.
+//!
+//! On a full disk, the watermark stands still. Reads of the slots that the refused appends do not change then need no gate (`unaffected.rs`).
 
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,7 +28,7 @@ use slotwise_store::persistence::aof::journal::{Journal, ShardMask, mask_of};
 use crate::context::Context;
 use crate::core::Core;
 use crate::output::commit_gates::CommitGated;
-use crate::output::unaffected::read_slots;
+use crate::output::unaffected::{read_slots, reads_only_stored};
 
 /// The condition of a journal gate.
 #[derive(Clone, Copy, Debug)]
@@ -194,7 +196,14 @@ impl Context {
     pub fn gate_until_durable(&mut self, connection: &mut Connection) {
         let exposure = connection.exposure;
         let place = connection.place;
-        let shards = exposure.shards(connection.commands);
+        let mut shards = exposure.shards(connection.commands);
+        // Output that depends on all shards, such as a push, can reveal more than the recorded slots.
+        if connection.unaffected.is_some()
+            && reads_only_stored(self, connection)
+            && shards != ShardMask::MAX
+        {
+            shards = 0;
+        }
         // After a change to `always`, output waits until the journal has been opened. That cannot happen while the disk is failing, so
         // reads do not wait in that case.
         let awaits_open = shards != 0

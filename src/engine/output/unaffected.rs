@@ -6,6 +6,9 @@
 //!
 //! Each such command is recorded in `Connection::unaffected` before it runs. At the end of the round, the connection's output is released
 //! if all its commands were recorded and all the recorded slots are clean. So a command that nothing records waits, which is safe.
+//!
+//! The same record serves `appendfsync always` while the disk refuses the journal's appends. The journal knows the clean slots of all
+//! shards then, and the output is released in place of its journal gate.
 
 use smallvec::SmallVec;
 
@@ -20,8 +23,8 @@ use slotwise_shard::mesh::fragment::Fragment;
 
 use crate::context::{Context, Held};
 
-/// Called before a command runs while a log is slow. Records the command and its slots if it uses no data, or only reads slots of the
-/// home shard. `slot` is the slot of its first key.
+/// Called before a command runs while a log is slow or the journal fails. Records the command and its slots if it uses no data, or only
+/// reads slots of which this core can tell whether they are clean. `slot` is the slot of its first key.
 #[cold]
 pub fn note_read(
     cx: &Context,
@@ -30,23 +33,49 @@ pub fn note_read(
     args: &Args<'_>,
     slot: Slot,
 ) {
-    if connection.batch.is_some() {
-        return;
-    }
     let is_on_home_shard = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
     let slots = match command.spec.run {
         Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(SmallVec::from([slot])),
         _ if command.reveals_no_data() => Some(SmallVec::new()),
         _ => read_slots(command.spec, args),
     };
-    if let Some(slots) = slots
-        && slots.iter().all(is_on_home_shard)
-        && is_unaffected(cx, connection)
-        && let Some(unaffected) = &mut connection.unaffected
-    {
+    let Some(slots) = slots else {
+        return;
+    };
+    let may_record = match cx.journal().is_open() {
+        true => begin_journal_record(connection),
+        false => {
+            connection.batch.is_none()
+                && slots.iter().all(is_on_home_shard)
+                && is_unaffected(cx, connection)
+        }
+    };
+    if may_record && let Some(unaffected) = &mut connection.unaffected {
         unaffected.noted += 1;
         unaffected.slots.extend_from_slice(&slots);
     }
+}
+
+/// Whether a connection has a record that covers all its output since the last journal gate. Starts one if there is no such output.
+fn begin_journal_record(connection: &mut Connection) -> bool {
+    if !connection.has_pending_output() && !connection.output.needs_journal_gate() {
+        connection.unaffected.insert(Box::default()).commands = connection.commands;
+    }
+    connection.unaffected.is_some()
+}
+
+/// Whether a connection's new output only answers recorded commands, whose slots the journal has stored. Ends the record, unless some of
+/// its commands are still running.
+#[cold]
+pub fn reads_only_stored(cx: &Context, connection: &mut Connection) -> bool {
+    let is_stored = connection.unaffected.as_ref().is_some_and(|unaffected| {
+        connection.commands == unaffected.commands + unaffected.noted
+            && cx.journal().has_stored(&unaffected.slots)
+    });
+    if !connection.has_pending_output() {
+        connection.unaffected = None;
+    }
+    is_stored
 }
 
 /// Records a read of several shards as unaffected, if every slot that it reads is clean. `held` has the shards of those slots.
@@ -86,8 +115,12 @@ pub fn note_refusal(cx: &Context, connection: &mut Connection) {
 }
 
 /// Whether a connection's unsent output so far is independent of unwritten data. If it is, this starts the record for its next commands.
-/// Subscribers and tracking clients never qualify, because a push can reveal any write.
+/// Subscribers and tracking clients never qualify, because a push can reveal any write. While the journal is open, only
+/// [`note_read`] keeps the record, and this is false.
 pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
+    if cx.journal().is_open() {
+        return false;
+    }
     if connection.unaffected.is_some() {
         return true;
     }

@@ -16,6 +16,7 @@ use slotwise_foundation::base::slot::{Slot, key_slot};
 use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
 use slotwise_foundation::resp::request::{Args, Caller};
 use slotwise_shard::Shard;
+use slotwise_store::persistence::aof::journal::Inspector;
 use slotwise_store::persistence::aof::writer::Writer;
 
 use crate::context::{Context, Held};
@@ -96,7 +97,7 @@ impl Aof {
             let bytes = shard.effects.recorded();
             if !bytes.is_empty() {
                 log.set_buffer_limit(shard.config.aof_buffer_limit);
-                let slots = slots_of(cx.table.for_effects(), bytes);
+                let slots = slots_of(cx.table.for_effects(), bytes, |_| {});
                 log.hand_on(bytes, second, slots.as_deref());
             }
             shard.effects.clear();
@@ -150,8 +151,19 @@ pub fn defer_all(cx: &Context, held: &mut Held) {
     }
 }
 
-/// The slots of all keys that recorded commands name; `None` if one of the commands affects more than its keys.
-fn slots_of(table: &CommandTable, bytes: &[u8]) -> Slots {
+/// Lets the journal find the slots of the appends that a full disk has refused.
+pub fn journal_inspector(table: &'static CommandTable) -> Inspector {
+    Box::new(move |bytes, unstored| {
+        let slots = slots_of(table.for_effects(), bytes, |text| {
+            unstored.add_annotation(text)
+        });
+        unstored.add_slots(slots.as_deref());
+    })
+}
+
+/// The slots of all keys that recorded commands name; `None` if one of the commands affects more than its keys. Until it meets such a
+/// command, it passes each annotation to `on_annotation`.
+fn slots_of(table: &CommandTable, bytes: &[u8], mut on_annotation: impl FnMut(&[u8])) -> Slots {
     let limits = Limits {
         bulk_max: u64::MAX,
         authenticated: true,
@@ -160,7 +172,9 @@ fn slots_of(table: &CommandTable, bytes: &[u8]) -> Slots {
     let mut at = 0;
     while at < bytes.len() {
         if bytes[at] == b'#' {
-            at += memchr::memchr(b'\n', &bytes[at..])? + 1;
+            let end = at + memchr::memchr(b'\n', &bytes[at..])?;
+            on_annotation(bytes[at..end].trim_ascii_end());
+            at = end + 1;
             continue;
         }
         spans.clear();
@@ -207,7 +221,8 @@ mod tests {
 
     #[test]
     fn recorded_commands_name_the_slots_they_change() {
-        let slots = |list: &[&[&str]]| slots_of(commands(), &recorded(list)).map(|s| s.to_vec());
+        let slots =
+            |list: &[&[&str]]| slots_of(commands(), &recorded(list), |_| {}).map(|s| s.to_vec());
         let of = |key: &str| key_slot(key.as_bytes());
         let plain: &[&[&str]] = &[
             &["SELECT", "0"],
@@ -222,6 +237,9 @@ mod tests {
         assert_eq!(slots(&[&["SWAPDB", "0", "1"]]), None);
         let mut bytes = b"#TX:7/4\r\n".to_vec();
         bytes.extend(recorded(&[&["SET", "a", "1"]]));
-        assert_eq!(slots_of(commands(), &bytes).unwrap().to_vec(), [of("a")]);
+        assert_eq!(
+            slots_of(commands(), &bytes, |_| {}).unwrap().to_vec(),
+            [of("a")]
+        );
     }
 }

@@ -225,13 +225,13 @@ impl Committer {
         }
         journal.is_blocked.store(false, SeqCst);
         journal.watermark.store(watermark, SeqCst);
-        cores.extend(
-            journal
-                .queue()
-                .waiters
-                .extract_if(.., |it| it.1 <= watermark)
-                .map(|it| it.0),
-        );
+        let mut queue = journal.queue();
+        queue.unstored = None;
+        let due = queue
+            .waiters
+            .extract_if(.., |(_, position)| *position <= watermark);
+        cores.extend(due.map(|(core, _)| core));
+        drop(queue);
         self.wake(&cores);
     }
 
@@ -348,6 +348,11 @@ impl Committer {
                 "Can't recover from AOF write error when the AOF fsync policy is 'always': {error}. Exiting..."
             );
             std::process::exit(1);
+        }
+        // Before a journal has begun, the writes that are not durable include some that never entered the queue.
+        if self.open.is_some() {
+            let refused = self.items.iter().map(|(_, item)| item);
+            self.status.log.journal.track_unstored(refused);
         }
         let has_visible_writes = self.items.iter().any(|(_, item)| match item {
             Item::Open(logs) => logs.iter().any(Handover::has_failed),

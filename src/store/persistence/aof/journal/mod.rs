@@ -11,6 +11,7 @@
 //! - `replay.rs`: the ends of the logs according to the journal, for recovery
 //! - `sync.rs`: syncs several logs concurrently
 //! - `uncommitted.rs`: the appends that have bypassed the journal after its last commit, for recovery
+//! - `unstored.rs`: the hash slots that the appends change while the disk refuses them
 
 mod committer;
 mod files;
@@ -19,10 +20,12 @@ mod open;
 mod replay;
 mod sync;
 pub mod uncommitted;
+mod unstored;
 
 pub use committer::Committer;
 pub use files::Sizes;
 pub use replay::Replay;
+pub use unstored::{Inspector, Unstored};
 
 use std::collections::VecDeque;
 use std::io;
@@ -155,6 +158,8 @@ struct Queue {
     wanted_clients: usize,
     /// The cores to wake, each with the position that it awaits.
     waiters: Vec<(usize, u64)>,
+    /// What the appends after the watermark change. It is known only after a failed commit.
+    unstored: Option<Unstored>,
 }
 
 impl Queue {
@@ -198,6 +203,7 @@ pub struct Journal {
     /// The disk has refused the oldest item.
     is_blocked: AtomicBool,
     longest_commit_ms: AtomicU64,
+    inspector: OnceLock<Inspector>,
 }
 
 impl Default for Journal {
@@ -215,6 +221,7 @@ impl Default for Journal {
             block_bytes: 0.into(),
             is_blocked: false.into(),
             longest_commit_ms: 0.into(),
+            inspector: OnceLock::new(),
         }
     }
 }
@@ -255,6 +262,7 @@ impl Journal {
         if matches!(reason, CloseReason::Disabled(_)) {
             self.is_open.store(false, SeqCst);
         }
+        queue.unstored = None;
         queue.push(Item::Close(reason, result.clone()));
         self.wake_committer(queue);
         result
@@ -272,6 +280,9 @@ impl Journal {
             is_shared,
         } = append;
         let mut queue = self.queue();
+        if let Some(unstored) = &mut queue.unstored {
+            self.inspect(commands.bytes(), unstored);
+        }
         let memory = match commands {
             Commands::Borrowed(bytes) => {
                 let whole = Record::stating(shard, offset, number);
