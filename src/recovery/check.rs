@@ -22,8 +22,8 @@ use slotwise_store::persistence::Status;
 use slotwise_store::persistence::aof::dropped;
 use slotwise_store::persistence::aof::hold::{Held, hold_for_repair};
 use slotwise_store::persistence::aof::journal::Replay;
-use slotwise_store::persistence::aof::manifest::{Durability, Manifest};
-use slotwise_store::persistence::file::{Disk, RealDisk, directory_of};
+use slotwise_store::persistence::aof::manifest::Manifest;
+use slotwise_store::persistence::file::directory_of;
 use slotwise_store::persistence::output_file::OutputFile;
 
 use super::choice::own_manifest;
@@ -32,8 +32,8 @@ use super::foreign::log_corrupt_tail;
 use super::judge::{Ending, Judged, judge, judge_damaged};
 use super::own::{Logs, failed, note_truncation, read_journal};
 use super::rebuild::lost_manifest;
-use super::source::{Found, Latest, Source, aof_listing, databases_used, has_extension, name_of};
-use super::{Halt, defects, inspect};
+use super::source::{Found, Latest, Source, aof_listing, databases_used};
+use super::{Halt, defects, inspect, shortened};
 
 /// Follows the name of a file in that of the copy which a repair makes.
 pub(super) const BEFORE_FIX: &str = ".before-fix-";
@@ -431,21 +431,6 @@ fn unreadable(files: &[PathBuf]) -> Vec<String> {
     files.iter().filter_map(problem).collect()
 }
 
-/// Whether the numbers of the appends have a gap in the logs of a server that has stopped cleanly. That reveals a log that is empty, or
-/// ends between two commands. Startup does not look for this.
-fn has_lost_whole_appends(set: &Logs<'_>, status: &Status) -> Result<bool, Halt> {
-    // Startup and repairs leave such gaps when they truncate a log.
-    let is_saved_end =
-        |file: &PathBuf| has_extension(file, "dropped") || name_of(file).contains(BEFORE_FIX);
-    let was_truncated = RealDisk
-        .list(set.directory)
-        .is_ok_and(|files| files.iter().any(is_saved_end));
-    if was_truncated || set.generation.shards == 1 {
-        return Ok(false);
-    }
-    Ok(judge(set, Ending::Crash(Durability::Always), status)?.may_lack_appends)
-}
-
 /// One line for each log that ends within a command or transaction, and is not corrupt before that.
 fn truncations(set: &Logs<'_>, judged: &Judged) -> Vec<String> {
     let mut lines = Vec::new();
@@ -520,13 +505,9 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
             }
             continue;
         }
-        let seems_complete =
-            starts && manifest.boot.is_empty() && judged.ends.iter().all(|(_, is_whole)| *is_whole);
-        if seems_complete && has_lost_whole_appends(&set, &status)? {
-            findings.lines.push(format!(
-                "{}: the logs lack writes, so one of them has been shortened or replaced. Restore the directory from a backup",
-                directory.display()
-            ));
+        if starts && let Some(problem) = shortened::lost_writes(manifest, &set, &judged) {
+            let line = format!("{problem}. Restore the directory from a backup");
+            findings.lines.push(line);
         }
         let mut is_broken = !judged.damaged.is_empty()
             || !starts && judged.may_lack_appends

@@ -61,6 +61,8 @@ pub(super) struct Judged {
     pub number_max: u64,
     /// The disk may have lost written appends, so the logs are kept only as far as they are provably consistent.
     pub may_lack_appends: bool,
+    /// More numbered appends are missing than were in flight.
+    pub has_gap: bool,
     /// Where each log's last complete unit ends, and whether the log ends there.
     pub ends: Vec<(Position, bool)>,
     /// Damaged logs: the shard, the file and the reason. Only if damage is tolerated.
@@ -276,6 +278,7 @@ fn judge_surveyed(
             .unwrap_or(0),
         verdict: decide(&surveys, cut),
         may_lack_appends: false,
+        has_gap: lacks_written_appends(surveys.iter().map(|survey| &survey.census)),
         ends,
     })
 }

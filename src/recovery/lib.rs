@@ -18,6 +18,7 @@
 //! - `inspect.rs`: what `slotwise-dump` reports about files; `export.rs` is what it writes for Redis
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
 //! - `judge.rs`: decides how much of each log is valid
+//! - `shortened.rs`: detects a log that has lost whole appends after a clean stop
 //! - `rebuild.rs`: rebuilds a lost manifest
 //! - `pace.rs`: keeps the threads that replay the logs in step
 //! - `rendezvous.rs`: lets these threads meet for a command that needs several shards
@@ -51,6 +52,7 @@ mod pace;
 mod rebuild;
 mod rendezvous;
 mod script;
+mod shortened;
 mod skipped;
 mod source;
 pub mod tool;

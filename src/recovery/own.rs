@@ -31,7 +31,7 @@ use super::judge::{Ending, Judged, judge_if_needed, judge_until};
 use super::pace::Pace;
 use super::rendezvous::Rendezvous;
 use super::watermark::Watermark;
-use super::{FunctionChange, Halt, Recovered, damage, empty, in_parallel, markers};
+use super::{FunctionChange, Halt, Recovered, damage, empty, in_parallel, markers, shortened};
 
 pub(super) fn recover(
     directory: &Path,
@@ -57,12 +57,21 @@ pub(super) fn recover(
     let may_lack_appends = last_judged
         .as_ref()
         .is_some_and(|judged| judged.may_lack_appends);
+    let lost_writes = manifest.generations.last().and_then(|last| {
+        let logs = Logs::new(directory, last, true, &replay);
+        shortened::lost_writes(&manifest, &logs, last_judged.as_ref()?)
+    });
+    if let Some(problem) = &lost_writes {
+        warn_or_refuse(problem, config)?;
+    }
     if files == Files::Cut && !may_lack_appends {
         // This precedes the replay, which takes time: if the machine goes down meanwhile, nothing is lost that was there at the start.
         // It also precedes the cuts, which would look like lost appends to the next start.
         note_whole(directory, &mut manifest, &mut pending)?;
     }
-    if files == Files::Cut && may_lack_appends && matches!(ending, Ending::Crash(_)) {
+    let has_lost_appends =
+        lost_writes.is_some() || may_lack_appends && matches!(ending, Ending::Crash(_));
+    if files == Files::Cut && has_lost_appends {
         status.log.had_lost_appends.store(true, Relaxed);
         if config.has_bus() {
             markers::mark_incomplete(&Places::of(config).manifest());
@@ -84,7 +93,7 @@ pub(super) fn recover(
         let is_surveyed = judged.is_some();
         if let Some(judged) = judged {
             number_max = number_max.max(judged.number_max);
-            report(&set, &judged, ending, config)?;
+            report(&set, &judged, ending, has_lost_appends, config)?;
             let is_torn = judged.ends.iter().any(|(_, is_whole)| !is_whole);
             status.log.was_torn.fetch_or(is_torn, Relaxed);
             if files == Files::Cut {
@@ -144,12 +153,7 @@ fn apply_journal(
     status: &Status,
 ) -> Result<bool, Halt> {
     for problem in &replay.problems {
-        if !config.aof_load_truncated {
-            return Err(Halt::Fatal(format!(
-                "{problem}. Restore the directory from a backup, or set 'aof-load-truncated yes' to load what is left."
-            )));
-        }
-        log::warn!("{problem}");
+        warn_or_refuse(problem, config)?;
     }
     if !replay.is_complete() {
         status.log.was_truncated.store(true, Relaxed);
@@ -162,6 +166,17 @@ fn apply_journal(
         }
         applied => Ok(applied.is_ok()),
     }
+}
+
+/// Logs that acknowledged writes are missing, or fails if `aof-load-truncated` does not allow that.
+fn warn_or_refuse(problem: &str, config: &Config) -> Result<(), Halt> {
+    if !config.aof_load_truncated {
+        return Err(Halt::Fatal(format!(
+            "{problem}. Restore the directory from a backup, or set 'aof-load-truncated yes' to load what is left."
+        )));
+    }
+    log::warn!("{problem}");
+    Ok(())
 }
 
 /// Where the logs of a generation are cut for a point-in-time restore.
@@ -498,15 +513,25 @@ pub(super) fn failed(what: &str, path: &Path, error: &std::io::Error) -> Halt {
 }
 
 /// Logs what is dropped, or fails if that is not allowed.
-fn report(set: &Logs<'_>, judged: &Judged, ending: Ending, config: &Config) -> Result<(), Halt> {
+fn report(
+    set: &Logs<'_>,
+    judged: &Judged,
+    ending: Ending,
+    has_lost_appends: bool,
+    config: &Config,
+) -> Result<(), Halt> {
     for (shard, (end, is_whole)) in judged.ends.iter().enumerate() {
         if !is_whole && let Some(path) = set.incrementals(shard).get(end.file) {
             truncated(path, end.offset, true, config)?;
         }
     }
     if judged.verdict.steps_dropped > 0 {
+        let remark = match has_lost_appends {
+            true => "",
+            false => " None of it had been acknowledged.",
+        };
         log::warn!(
-            "Dropped {} parts of incomplete transactions at the end of the logs, and what follows them. None of it had been acknowledged.",
+            "Dropped {} parts of incomplete transactions at the end of the logs, and what follows them.{remark}",
             judged.verdict.steps_dropped
         );
     }

@@ -1,10 +1,10 @@
 //! Sets aside what recovery removes from the logs, and the files that a new run would overwrite. These functions block.
 //!
-//! The ends of all logs go to one file, `<appendfilename>.dropped`, so that a restart loop adds no files. No program reads it.
+//! The ends of all logs go to one file, `<appendfilename>.dropped`, so that a restart loop adds no files. Its data is never loaded.
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use super::manifest::{FileKind, FileName, Manifest, name_of};
@@ -12,6 +12,10 @@ use crate::persistence::file::{Disk, RealDisk, directory_of, opened};
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::base::data_file::{self, copy_access};
 use slotwise_foundation::base::sys::sync_directory;
+
+/// The extension of the file of saved ends, and the beginning of the line before each end.
+const EXTENSION: &str = "dropped";
+const MARK: &str = "#DROPPED:";
 
 /// Truncates a log durably, after saving its end. If the disk has no space for that, it changes nothing.
 pub fn truncate(path: &Path, length: u64) -> io::Result<()> {
@@ -42,12 +46,12 @@ pub fn truncate(path: &Path, length: u64) -> io::Result<()> {
 fn save(log: &mut File, path: &Path, offset: u64, bytes: u64) -> io::Result<PathBuf> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let prefix = FileName::of(path).map_or(&*name, |it| it.prefix);
-    let target = path.with_file_name(format!("{prefix}.dropped"));
+    let target = path.with_file_name(format!("{prefix}.{EXTENSION}"));
     let mut out = opened(|| data_file::options().append(true).create(true).open(&target))?;
     let before = out.metadata()?.len();
     let mut append = || {
         copy_access(path, &out)?;
-        out.write_all(format!("#DROPPED:{} {offset} {bytes} {name:?}\r\n", unix_ms()).as_bytes())?;
+        out.write_all(format!("{MARK}{} {offset} {bytes} {name:?}\r\n", unix_ms()).as_bytes())?;
         log.seek(SeekFrom::Start(offset))?;
         io::copy(log, &mut out)?;
         out.write_all(b"\r\n")?;
@@ -56,6 +60,27 @@ fn save(log: &mut File, path: &Path, offset: u64, bytes: u64) -> io::Result<Path
     append().or_else(|error| out.set_len(before).and(Err(error)))?;
     sync_directory(directory_of(path))?;
     Ok(target)
+}
+
+/// Whether `file` is a file of saved ends, and has one of a log whose name is in `names`.
+pub fn has_end_of(file: &Path, names: &[String]) -> bool {
+    if file
+        .extension()
+        .is_none_or(|extension| extension != EXTENSION)
+    {
+        return false;
+    }
+    let endings: Vec<String> = names.iter().map(|name| format!(" {name:?}\r")).collect();
+    let names_log = |line: Vec<u8>| {
+        line.starts_with(MARK.as_bytes())
+            && endings
+                .iter()
+                .any(|ending| line.ends_with(ending.as_bytes()))
+    };
+    File::open(file).is_ok_and(|input| {
+        let lines = BufReader::new(input).split(b'\n');
+        lines.map_while(Result::ok).any(names_log)
+    })
 }
 
 /// At startup, renames the files of the AOF `prefix` that have data and are newer than its manifest, because their names will be used
