@@ -155,8 +155,11 @@ impl Core {
             };
             let (cx, clients) = (&mut self.cx, &mut self.clients);
             match checks::check(cx, &connection.client, command, args) {
-                Err(obstacle @ (Obstacle::Paused | Obstacle::Throttled)) => {
-                    return Some(clients.stop_at(cx, connection, (command, args), obstacle));
+                // That write will be dropped, and the client still gets the replies before it.
+                Err(Obstacle::Paused) if connection.state.is_half_closed() => return None,
+                Err(Obstacle::Paused | Obstacle::Throttled) => {
+                    connection.waits_for_later_request = connection.batch.is_none();
+                    return Some(clients.suspended.defer(cx, connection, Awaited::Pause));
                 }
                 Err(Obstacle::Refused(_) | Obstacle::Redirected(_)) => continue,
                 Ok(()) | Err(Obstacle::NeedsShard) => {}

@@ -95,6 +95,22 @@ impl Suspended {
         self.paused_batches.push(place);
     }
 
+    /// Ends the wait of a connection's deferred request, if it has one, without resuming it.
+    fn end_deferral(&mut self, cx: &Context, connection: &mut Connection) {
+        for (reason, places) in &mut self.deferred {
+            // A trim is known by the index of its connection, which must not be reused before it ends.
+            if connection.state.waits_for(*reason)
+                && !matches!(reason, Awaited::Trim(_))
+                && remove_place(places, connection.place)
+            {
+                cx.counters()
+                    .blocked
+                    .subtract((*reason == Awaited::Pause).into());
+                connection.state.end_wait(*reason);
+            }
+        }
+    }
+
     /// Whether requests are deferred for this reason.
     #[inline]
     pub fn has(&self, reason: Awaited) -> bool {
@@ -102,36 +118,34 @@ impl Suspended {
     }
 }
 
+/// Removes a connection from a list, and returns whether it was there.
+fn remove_place(places: &mut Vec<Place>, place: Place) -> bool {
+    places
+        .extract_if(.., |other| *other == place)
+        .next()
+        .is_some()
+}
+
 impl Clients {
     /// Ends the wait of a client that has disconnected, or has shut down its sending side, unless its requests still have to run.
     #[cold]
     pub fn abandon(&mut self, cx: &mut Context, connection: &mut Connection) {
         let place = connection.place;
-        let remove =
-            |places: &mut Vec<Place>| places.extract_if(.., |it| *it == place).next().is_some();
         if connection.blocked.is_some() {
             self.blocked.cancel_on_close(cx, connection);
             connection.state.close_after_replies();
         } else if connection.is_paused && connection.batch.is_some() {
             self.shut_down(cx, connection);
-            if remove(&mut self.suspended.paused_batches) {
+            if remove_place(&mut self.suspended.paused_batches, place) {
                 cx.counters().blocked.subtract(1);
                 cx.send(cx.index, CoreMessage::Resume(place));
             }
         } else if connection.is_paused || connection.state.is_closed() {
             connection.state.close_after_replies();
-            for (reason, places) in &mut self.suspended.deferred {
-                // A trim is known by the index of its connection, which must not be reused before it ends.
-                if connection.state.waits_for(*reason)
-                    && !matches!(reason, Awaited::Trim(_))
-                    && remove(places)
-                {
-                    cx.counters()
-                        .blocked
-                        .subtract((*reason == Awaited::Pause).into());
-                    connection.state.end_wait(*reason);
-                }
-            }
+            self.suspended.end_deferral(cx, connection);
+        } else if std::mem::take(&mut connection.waits_for_later_request) {
+            self.suspended.end_deferral(cx, connection);
+            self.resume(cx, connection);
         }
     }
 
@@ -155,6 +169,7 @@ impl Clients {
             if let Some(mut connection) = self.connections.take(place) {
                 connection.state.end_wait(reason);
                 connection.is_paused = false;
+                connection.waits_for_later_request = false;
                 self.resume(cx, &mut connection);
                 self.put_back(cx, connection);
             }
