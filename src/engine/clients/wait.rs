@@ -4,6 +4,8 @@
 //! blocked without keys, and messages report the progress. When it times out, the control core is asked for the current count,
 //! which becomes the reply: the client is answered once, by whichever comes first.
 
+use std::num::NonZeroI64;
+
 use crate::net::{Awaiting, Blocking, Connection, Written};
 use slotwise_dispatch::client::Await;
 use slotwise_dispatch::table::Registered;
@@ -145,9 +147,9 @@ impl Core {
                 stamp: connection.stamp_behind(1),
             })));
         self.cx.links.set_stream_due();
-        connection
+        connection.corked_until_ms = connection
             .corked_until_ms
-            .get_or_insert(self.cx.clock.steady_ms() + CORK_MS);
+            .or(NonZeroI64::new(self.cx.clock.steady_ms() + CORK_MS));
     }
 }
 

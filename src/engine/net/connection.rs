@@ -1,6 +1,6 @@
 //! A connection as its core keeps it.
 
-use std::num::NonZeroU64;
+use std::num::{NonZeroI64, NonZeroU64};
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
@@ -60,6 +60,8 @@ pub struct Connection {
     pub needs_shard: bool,
     /// Its request waits for the end of a pause, and is dropped if the client disconnects.
     pub is_paused: bool,
+    /// Its next request waits for a pause only because a later one in its range would (`request/dependent.rs`).
+    pub waits_for_later_request: bool,
     /// Its last writes that did not go through a batch.
     pub unlogged: Unlogged,
     /// The kinds of gates that hold the connection's replies. It runs no requests until they have opened.
@@ -129,7 +131,7 @@ pub struct Connection {
     /// When its output was last passed to the ring.
     pub sent: Sent,
     /// Until when its unsent replies may wait for the reply to WAIT, in milliseconds on the steady clock.
-    pub corked_until_ms: Option<i64>,
+    pub corked_until_ms: Option<NonZeroI64>,
     /// It has run commands that may have changed data since `written` was determined.
     pub has_written: bool,
     /// It has begun a command that may change data, and that has not passed the append gate (`output/append_gates.rs`). The number is
@@ -142,6 +144,9 @@ pub struct Connection {
     /// Its memory in flight.
     pub pacing: Pacing,
 }
+
+// The next size class of the allocator would cost each connection 256 bytes more.
+const _: () = assert!(size_of::<Connection>() <= 1280);
 
 /// Writes that a connection has made directly. They reach the log at the end of their round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -357,6 +362,7 @@ impl Connection {
             barrier: 0,
             needs_shard: false,
             is_paused: false,
+            waits_for_later_request: false,
             unlogged: Unlogged::default(),
             awaited_gates: AwaitedGates::default(),
             resumes_after_block: 0,
@@ -458,7 +464,9 @@ impl Connection {
     #[inline]
     pub fn is_corked(&self, now_ms: i64) -> bool {
         self.blocked.is_some()
-            && self.corked_until_ms.is_some_and(|until| now_ms < until)
+            && self
+                .corked_until_ms
+                .is_some_and(|until| now_ms < until.get())
             && !(self.tracks || self.client.subscribed || self.client.is_known)
     }
 

@@ -54,7 +54,7 @@ pub struct Parser {
     /// Arguments read so far, relative to the start of the request.
     spans: Vec<Span>,
     /// The number of those that [`Parser::move_apart`] has offered to its caller.
-    offered: usize,
+    offered: u32,
 }
 
 impl Parser {
@@ -96,7 +96,7 @@ impl Parser {
         let mut removed = 0;
         // The bytes from here on have yet to move forward by `removed`.
         let mut unmoved = 0;
-        let new_spans = self.spans[self.offered..].iter_mut();
+        let new_spans = self.spans[self.offered as usize..].iter_mut();
         for span in new_spans.filter(|span| span.start < APART_FROM) {
             let start = span.start as usize;
             let end = start + span.length as usize;
@@ -115,7 +115,7 @@ impl Parser {
             input.copy_within(unmoved.., unmoved - removed);
         }
         self.at -= removed;
-        self.offered = self.spans.len();
+        self.offered = self.spans.len() as u32;
         removed
     }
 
