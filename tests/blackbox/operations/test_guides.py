@@ -27,6 +27,7 @@ NOT_RUN = {
     ("install", "Without Helm"): "needs Kubernetes; test_helm_api_server.py applies the manifests, and test_examples.py runs their containers",
     ("install", "Scale the cluster"): "needs Kubernetes; test_deploy.py runs the script",
     ("install", "Debian package and tarball"): "changes the machine; test_package.py installs the package in a chroot",
+    ("runbook", "Restore a safety copy"): "needs a replica that has made one; test_safety_copy.py follows the steps",
     ("install", "From source"): "needs a release build",
     **{("reference/helm", heading): "needs Kubernetes; test_helm_procedures.py runs it on the chart's containers"
        for heading in ("Prepare the restore", "Restore a single server", "Restore a group", "Restore a cluster", "Finish the restore",

@@ -282,7 +282,7 @@ def test_a_rename_during_a_snapshot_needs_no_copy(server, start, command, kind):
     assert info(client, "rdb_last_bgsave_status") == info(client, "aof_last_bgrewrite_status") == "ok"
     kill(assert_restarts(server, start, 4))
     if command == "BGSAVE":
-        assert digest(start("--appendonly", "no").client()) == saved
+        assert digest(start("--appendonly", "no", "--appenddirname", "unused").client()) == saved
 
 
 @pytest.mark.parametrize("policy", ["everysec", "always"])

@@ -35,7 +35,9 @@ def corrupt(server, count):
     path = next(fd for fd in Path(f"/proc/{server.pid}/fd").iterdir() if "slotwise-tier" in os.path.realpath(fd))
     with path.open("r+b", buffering=0) as file, server.client() as client:
         found = list(re.finditer(rb"<value of (\S+)>", file.read()))
-        chosen = [match for match in found[::len(found) // (3 * count)] if client.must("MEMORY", "USAGE", match[1]) < 100][:count]
+        # Where a record crosses a block of the file, the match may not be the name of a key.
+        sizes = ((match, client.must("MEMORY", "USAGE", match[1])) for match in found[::len(found) // (3 * count)])
+        chosen = [match for match, size in sizes if size is not None and size < 100][:count]
         assert len(chosen) == count
         for match in chosen:
             file.seek(match.end())
