@@ -73,6 +73,8 @@ pub struct Mend {
     dropped: Vec<PathBuf>,
     /// The repair may drop acknowledged writes, not just an incomplete end.
     loses_writes: bool,
+    /// The truncations follow a loss of power. Until all are made, the manifest must keep telling startup about that loss.
+    truncates_first: bool,
     /// The manifest was lost.
     is_rebuilt: bool,
 }
@@ -180,7 +182,15 @@ impl Mend {
             copy_access(&self.path, &data_file::create(&repair_marker(&self.path))?)?;
         }
         sys::sync_directory(directory_of(&self.path))?;
-        // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
+        let truncate_all = || {
+            self.cuts
+                .iter()
+                .try_for_each(|(path, length)| truncate(path, *length))
+        };
+        if self.truncates_first {
+            truncate_all()?;
+        }
+        // Otherwise the manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
         if let Some(manifest) = &self.manifest {
             for file in manifest
                 .generations
@@ -198,9 +208,10 @@ impl Mend {
             let replaced = OutputFile::replacing(&self.path, None).and_then(replace);
             replaced.map_err(io::Error::other)?;
         }
-        self.cuts
-            .iter()
-            .try_for_each(|(path, length)| truncate(path, *length))
+        match self.truncates_first {
+            true => Ok(()),
+            false => truncate_all(),
+        }
     }
 }
 
@@ -575,10 +586,11 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
                 manifest
                     .generations
                     .split_at(if is_broken { at + 1 } else { last });
-            // After a plain crash, the next start would take the cuts for lost appends.
-            let was_plain_crash =
-                matches!(ending, Ending::Crash(_)) && !judged.may_lack_appends && !is_broken;
-            let is_changed = !dropped.is_empty() || manifest.has_journal || was_plain_crash;
+            // Unless the manifest says that the logs are synced, the next start would take the truncations for lost appends.
+            let was_crash = !matches!(ending, Ending::Synced) && !is_broken;
+            let was_loss = was_crash && judged.may_lack_appends;
+            let truncates_first = was_loss && !manifest.has_journal;
+            let is_changed = !dropped.is_empty() || manifest.has_journal || was_crash;
             let manifest = is_changed.then(|| Manifest {
                 has_journal: false,
                 generations: kept.to_vec(),
@@ -593,7 +605,8 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
                 path: path.to_owned(),
                 cuts: all_cuts.clone(),
                 journal: journal.clone(),
-                loses_writes: is_broken || lacks_journal,
+                loses_writes: is_broken || lacks_journal || was_loss,
+                truncates_first,
                 is_rebuilt: false,
                 manifest,
                 dropped: dropped.filter(|file| file.is_file()).collect(),
