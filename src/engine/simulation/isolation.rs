@@ -14,6 +14,9 @@ use super::server::Server;
 use super::workload::{Generator, LISTS, Meaning, Op, TOKEN, Workload};
 use super::{Verdict, check_seeds, one_in, pick, simulate_workload};
 
+/// More than eviction tolerates with four shards.
+const LARGE_BYTES: usize = 5 << 20;
+
 /// A client, and the index of the first operation of one of its pipelines.
 type Pipeline = (usize, usize);
 
@@ -114,75 +117,91 @@ impl SlowDisk {
     }
 }
 
+/// Pairs of keys in one hash slot. The first is also the hash tag of that slot.
+const PAIRS: [[&str; 2]; 4] = [
+    [LISTS[0]; 2],
+    [LISTS[1]; 2],
+    ["s0", "s{s0}"],
+    ["s1", "s{s1}"],
+];
+
 impl Workload {
-    /// Reads and writes of a list, and of strings in one hash slot. With forced workers, each LRANGE and COPY is a long command.
+    /// A read or a write of one of these keys. With forced workers, each LRANGE and COPY is a long command.
+    fn use_key(&mut self, random: &mut Random, keys: [&'static str; 2], writes: bool) -> Op {
+        let key = pick(random, &keys);
+        let is_list = LISTS.contains(&key);
+        if writes {
+            let token = self.token();
+            let name = if is_list { "RPUSH" } else { "APPEND" };
+            let request = vec![name.into(), key.into(), token.clone()];
+            Op::new(request, Meaning::Appended(key, token))
+        } else if is_list {
+            Op::line(&format!("LRANGE {key} 0 -1")).with(Meaning::Read(key))
+        } else if one_in(random, 3) {
+            let copy = format!("{{{}}}{}", keys[0], self.private_key());
+            let lines = [format!("COPY {key} {copy}"), format!("GETDEL {copy}")];
+            Op::lines(&[&lines[0], &lines[1]], Meaning::Copied(key))
+        } else {
+            Op::line(&format!("GET {key}")).with(Meaning::Read(key))
+        }
+    }
+
+    /// A few requests for one hash slot. A transaction always waits for a snapshot whose memory is full, whatever its keys.
     fn use_one_slot(&mut self, random: &mut Random) -> Vec<Op> {
-        let keys = pick(
-            random,
-            &[
-                [LISTS[0]; 2],
-                [LISTS[1]; 2],
-                ["s0", "s{s0}"],
-                ["s1", "s{s1}"],
-            ],
-        );
-        let writes_of_three = pick(random, &[0, 1, 1, 2]);
+        let keys = pick(random, &PAIRS);
+        let writes_in_three = pick(random, &[0, 1, 1, 2]);
         let mut ops = Vec::new();
         for _ in 0..1 + random.below(4) {
-            let key = pick(random, &keys);
-            let is_list = LISTS.contains(&key);
-            ops.push(if random.below(3) < writes_of_three {
-                let token = self.token();
-                let name = if is_list { "RPUSH" } else { "APPEND" };
-                let request = vec![name.into(), key.into(), token.clone()];
-                Op::new(request, Meaning::Appended(key, token))
-            } else if is_list {
-                Op::line(&format!("LRANGE {key} 0 -1")).with(Meaning::Read(key))
-            } else if one_in(random, 3) {
-                let copy = format!("{{{}}}{}", keys[0], self.private_key());
-                Op::lines(
-                    &[&format!("COPY {key} {copy}"), &format!("GETDEL {copy}")],
-                    Meaning::Copied(key),
-                )
-            } else {
-                Op::line(&format!("GET {key}")).with(Meaning::Read(key))
+            let writes = random.below(3) < writes_in_three;
+            let op = self.use_key(random, keys, writes);
+            ops.push(match writes && one_in(random, 2) {
+                true => Op::exec(vec![op]),
+                false => op,
             });
         }
         ops
     }
 
-    /// The same, with a request in between that is short, but stores so much that later writes would wait for eviction.
+    /// Two writes, and between them a short request that stores so much that the second one would wait for eviction.
     fn fill_memory_within_slot(&mut self, random: &mut Random) -> Vec<Op> {
-        let key = format!(
-            "{{{}}}{}",
-            pick(random, &["s0", "s1", "l0"]),
-            self.private_key()
+        let keys = pick(random, &PAIRS);
+        let large = format!("{{{}}}{}", keys[0], self.private_key());
+        vec![
+            self.use_key(random, keys, true),
+            Op::line(&format!("SETBIT {large} {} 1", 8 * LARGE_BYTES)),
+            self.use_key(random, keys, true),
+            Op::line(&format!("DEL {large}")),
+        ]
+    }
+
+    /// Stores many keys that may be evicted, so that a snapshot or eviction takes a while.
+    fn add_ballast(&mut self, count: usize, bytes: usize) -> Vec<Op> {
+        let script = format!(
+            "for i=1,{count} do redis.call('set',KEYS[1]..i,('x'):rep({bytes}),'ex',1000) end"
         );
-        let mut ops = self.use_one_slot(random);
-        ops.push(Op::line(&format!(
-            "SETBIT {key} {} 1",
-            8 * pick(random, &[500_000, 3_000_000])
-        )));
-        ops.push(Op::line(&format!("EXPIRE {key} 1000")));
-        ops.extend(self.use_one_slot(random));
-        ops
+        let mut op = Op::eval(&script, &format!("1 {{{}}}", self.private_key()));
+        op.yields = true;
+        vec![op]
     }
 
     /// Makes most pipelines short, and lets them compete for few keys.
     fn focus_on_isolation(&mut self, random: &mut Random) {
         self.generators.retain(|_| one_in(random, 8));
-        self.generators.extend([Self::use_one_slot as Generator; 8]);
+        self.generators
+            .extend([Self::use_one_slot as Generator; 12]);
+        self.generators
+            .push(|workload, _| workload.add_ballast(200, 1));
         self.depth_max = 2;
         self.has_slow_disk = true;
     }
 
-    fn focus_on_isolation_with_eviction(&mut self, random: &mut Random) {
-        self.focus_on_isolation(random);
+    fn focus_on_isolation_with_eviction(&mut self, _: &mut Random) {
         self.generators = vec![
             Self::use_one_slot,
-            Self::use_one_slot,
             Self::fill_memory_within_slot,
+            |workload, _| workload.add_ballast(200, 10_000),
         ];
+        self.depth_max = 1;
     }
 }
 
@@ -212,7 +231,7 @@ fn eviction_lets_no_other_client_into_a_pipeline() {
         let adjust = |config: &mut Config| {
             configure(config, seed);
             config.appendonly = false; // a rewrite would copy the large values many times
-            config.maxmemory = 12 << 20;
+            config.maxmemory = 8 << 20;
             config.maxmemory_policy = MaxmemoryPolicy::VolatileLru;
             config.maxmemory_eviction_tenacity = 0;
         };
