@@ -416,7 +416,16 @@ async fn strike_host(
             kernel.hosts[host].clock.wall_offset +=
                 kernel.random.pick(&[-2, 2, 3600]) * SECOND as i64
         }),
-        Snapshot => attempt(world, host, random.pick(&["BGSAVE", "BGREWRITEAOF"])).await,
+        Snapshot => {
+            // A server without the AOF would not start again after a rewrite, because it would skip that newer data.
+            let rewrites = random.pick(&[false, true]) && world.setup.appendfsync.is_some();
+            attempt(
+                world,
+                host,
+                if rewrites { "BGREWRITEAOF" } else { "BGSAVE" },
+            )
+            .await
+        }
         Failover => {
             let primary = primary.map_or(host, |it| it.host);
             waits::during(
