@@ -41,6 +41,8 @@ pub struct Lineage {
     pub history: Option<Replid>,
     /// An offset of that history after which the data did not change. PINGs and messages advance the replica's own offset beyond it.
     pub changed_until: Option<u64>,
+    /// An earlier history and such an offset of it, if the replica has changed histories since its data last changed.
+    pub unchanged_since: Option<(Replid, u64)>,
     /// When its link last came up, in milliseconds on the steady clock.
     pub linked_ms: Option<i64>,
 }
@@ -136,6 +138,11 @@ impl<'a> Fields<'a> {
 }
 
 impl Provenance {
+    /// The number of keys with which the primary started.
+    pub fn startup_keys(&self) -> u64 {
+        self.startup_keys
+    }
+
     /// Parses the status of a Slotwise primary. `None` for the plain OK of another server.
     pub fn of_status(status: &str) -> Option<Self> {
         let fields = Fields::parse(status.strip_prefix(STATUS)?);
@@ -193,6 +200,14 @@ impl ReplicaData {
         let Some(primary) = ask() else {
             return true;
         };
+        // The primary has restarted from the same snapshot again.
+        if let Some((id, first_missing)) = primary.previous
+            && lineage
+                .unchanged_since
+                .is_some_and(|(earlier, until)| earlier == id && until < first_missing)
+        {
+            return false;
+        }
         let is_superseded = primary.superseded.contains(&history);
         if let Some((_, first_missing)) = primary.previous.filter(|(id, _)| *id == history) {
             return match lineage.changed_until {
@@ -214,9 +229,9 @@ impl ReplicaData {
         !primary.has_complete_aof || self.exceed(primary.startup_keys)
     }
 
-    /// Whether these data have more keys than `keys`, apart from those that may have expired.
+    /// Whether these data have more keys than `keys`, apart from those that may have expired, or more than twice as many in all.
     fn exceed(&self, keys: u64) -> bool {
-        keys == 0 || keys < self.persistent_keys
+        keys < self.persistent_keys || 2 * keys < self.keys
     }
 
     /// Whether the primary is the process that this replica has followed. It takes a new ID when it frees its backlog.
@@ -243,6 +258,7 @@ mod tests {
             chosen_by: ChosenBy::Nobody,
             history: Some(id(b'a')),
             changed_until: Some(500),
+            unchanged_since: None,
             linked_ms: Some(0),
         };
         ReplicaData {

@@ -263,13 +263,47 @@ def test_the_replica_of_a_replica_learns_the_verdict(topology):
 
 def test_a_crash_loop_does_not_replace_the_copy_with_less(topology):
     primary, replica = filled_pair(topology)
-    for written, kept, has_failed in [(0, 1000, 0), (0, 1000, 0), (1100, 1000, 1), (1101, 1101, 0)]:
+    for written, kept, has_failed in [(0, 1000, 0), (0, 1000, 0), (900, 1000, 1), (901, 901, 0)]:
         if written:
             write(primary, "since", written)
             synced(primary, replica)
         primary.end(signal.SIGKILL)
         synced(primary.start(), replica)
         assert (loaded(topology, replica).must("DBSIZE"), report(replica)[1]) == (kept, has_failed)
+
+
+def test_a_small_loss_replaces_the_copy_only_with_clearly_more(topology):
+    primary, replica = filled_pair(topology)
+    for count, kept in [(1000, 1000), (1100, 1000), (1101, 1101)]:
+        write(primary, "order", count)
+        primary.must("SAVE")
+        write(primary, "order", 1, "shipped")
+        synced(primary, replica)
+        primary.end(signal.SIGKILL)
+        synced(primary.start(), replica)
+        assert loaded(topology, replica).must("DBSIZE") == kept
+
+
+def test_a_crash_after_a_restart_without_writes_is_no_loss(topology):
+    primary, replica = filled_pair(topology)
+    for how in (signal.SIGTERM, signal.SIGKILL):
+        primary.end(how)
+        synced(primary.start(), replica)
+    assert_no_copy(replica)
+
+
+def test_the_loss_of_keys_with_a_ttl_is_a_loss(topology):
+    primary, replica = filled_pair(topology, AOF)
+    primary.must("EVAL", "for n = 0, 999 do redis.call('EXPIRE', 'order:' .. n, 86400) end", 0)
+    synced(primary, replica)
+    replica.stop_running()
+    lose_files(primary)
+    primary.start().must("SET", "late", 1)
+    primary.end()
+    primary.start()
+    replica.go_on()
+    synced(primary, replica)
+    assert loaded(topology, replica).must("DBSIZE") == 1000
 
 
 def test_the_copy_waits_for_a_running_rewrite(topology):

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::replication::upstream::link::{Failure, Incoming, Thread};
+use crate::replication::upstream::safety_copy::Loss;
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::slot::key_slot;
@@ -133,7 +134,7 @@ impl Thread {
         self.link.set_state(LinkState::Sync);
         self.link.is_syncing.store(true, Relaxed);
         self.tell(LinkEvent::Copies);
-        let may_lose_data = self.may_lose_data(attempt, position);
+        let loss = self.expected_loss(attempt, position);
         let line = loop {
             let line = incoming.line().map_err(|failure| match failure {
                 Failure::Told(text) => {
@@ -180,13 +181,13 @@ impl Thread {
             ),
         }
         let report = if straight {
-            if may_lose_data {
-                self.keep_safety_copy(attempt, incoming)?;
+            if let Some(loss) = loss {
+                self.keep_safety_copy(attempt, incoming, loss)?;
             }
             let swaps = config.repl_diskless_load == DisklessLoad::SwapDb;
             self.load_straight(attempt, incoming, &form, swaps, position)?
         } else {
-            self.load_by_file(attempt, incoming, &form, may_lose_data)?
+            self.load_by_file(attempt, incoming, &form, loss)?
         };
         let diverged = report.lacks_module_data && !config.rdb_skip_unsupported_module_data;
         if diverged {
@@ -220,7 +221,7 @@ impl Thread {
         attempt: &Attempt,
         incoming: &mut Incoming,
         form: &Form,
-        may_lose_data: bool,
+        loss: Option<Loss>,
     ) -> Result<Report, Failure> {
         let config = &*attempt.config;
         let path = config.dir.join(&config.dbfilename);
@@ -230,8 +231,8 @@ impl Thread {
         let mut received = Received(files);
         let outline = self.receive(config, incoming, form, &mut received)?;
         let libraries = self.look_into(&outline, config)?;
-        if may_lose_data {
-            self.keep_safety_copy(attempt, incoming)?;
+        if let Some(loss) = loss {
+            self.keep_safety_copy(attempt, incoming, loss)?;
         }
         // The append-only files are what a start reads: they are begun anew with the copy. Beside them it would be a second
         // data set after a crash.

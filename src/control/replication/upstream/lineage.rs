@@ -48,11 +48,19 @@ impl LineageTracker {
     pub fn adopt(&mut self, id: Replid, offset: u64) {
         self.lineage.history = Some(id);
         self.lineage.changed_until = Some(offset);
+        self.lineage.unchanged_since = None;
     }
 
     /// The link has come up at `offset` of history `id`.
     pub fn on_linked(&mut self, cx: &Context, id: Replid, offset: u64) {
+        // A partial sync with a primary that has restarted continues the same data under a new ID.
+        let current = self.lineage.history.zip(self.lineage.changed_until);
+        let unchanged_since = self
+            .lineage
+            .unchanged_since
+            .or(current.filter(|(history, _)| *history != id));
         self.adopt(id, offset);
+        self.lineage.unchanged_since = unchanged_since;
         self.lineage.chosen_by = ChosenBy::Nobody;
         self.lineage.linked_ms = Some(steady_ms());
         self.record(cx);
@@ -87,6 +95,7 @@ impl Replication {
             let own = self.stream.history.id;
             tracker.lineage.history = tracker.lineage.history.and(Some(own));
             tracker.lineage.changed_until = None;
+            tracker.lineage.unchanged_since = None;
         } else if let Some(changed_until) = &mut tracker.lineage.changed_until {
             let changes = cx.server.observatory.sum(|core| core.changes.get());
             if std::mem::replace(&mut tracker.changes, changes) != changes {
@@ -94,6 +103,7 @@ impl Replication {
                 let link = self.upstream.link.as_ref();
                 let received = link.map_or(0, |link| link.received.load(Relaxed));
                 *changed_until = received.max(self.stream.history.offset);
+                tracker.lineage.unchanged_since = None;
             }
         }
         tracker.record(cx);

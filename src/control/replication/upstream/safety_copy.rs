@@ -56,9 +56,21 @@ pub(in crate::replication) fn watch(cx: &Context) {
     });
 }
 
+/// How much of a replica's data a full sync may lack.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    Part,
+    /// The primary has started with less than half of its keys.
+    Most,
+}
+
 impl Thread {
-    /// Whether the full sync at `position` may lack data that this replica has.
-    pub(super) fn may_lose_data(&self, attempt: &Attempt, position: Option<(Replid, u64)>) -> bool {
+    /// What the full sync at `position` may lack of the data that this replica has, if anything.
+    pub(super) fn expected_loss(
+        &self,
+        attempt: &Attempt,
+        position: Option<(Replid, u64)>,
+    ) -> Option<Loss> {
         let observatory = &self.server.observatory;
         let keys = observatory.keys();
         let data = ReplicaData {
@@ -66,12 +78,17 @@ impl Thread {
             keys,
             persistent_keys: keys.saturating_sub(observatory.expiring_keys()),
         };
+        let mut loss = Loss::Part;
         let ask = || {
             let answer = self.ask_provenance(attempt);
             let unknown = |error: &io::Error| {
                 log::warn!("Can't ask the primary whether it has lost data: {error}");
             };
-            answer.inspect_err(unknown).ok()
+            let primary = answer.inspect_err(unknown).ok()?;
+            if 2 * primary.startup_keys() < keys {
+                loss = Loss::Most;
+            }
+            Some(primary)
         };
         // In lossless mode the primary has all acknowledged writes.
         let may_lose = self.link.token.is_none() && data.may_be_lost(position, steady_ms(), ask);
@@ -84,7 +101,7 @@ impl Thread {
         } else if has_their_data || attempt.lineage.chosen_by == ChosenBy::Operator {
             status.supersede(attempt.history);
         }
-        may_lose
+        may_lose.then_some(loss)
     }
 
     /// Uses a second connection, because the link already carries the snapshot.
@@ -119,6 +136,7 @@ impl Thread {
         &self,
         attempt: &Attempt,
         incoming: &Incoming,
+        loss: Loss,
     ) -> Result<(), Failure> {
         let config = &attempt.config;
         let keys = self.server.observatory.keys();
@@ -143,7 +161,7 @@ impl Thread {
                 incoming.client.stream.send_now(b"\n");
             }
         };
-        let outcome = match self.check_previous_copy(config, keys, &keep_alive) {
+        let outcome = match self.check_previous_copy(config, keys, loss, &keep_alive) {
             Ok(()) => self.write_safety_copy(&keep_alive)?,
             refused => refused,
         };
@@ -173,15 +191,17 @@ impl Thread {
         &self,
         config: &Config,
         keys: u64,
+        loss: Loss,
         keep_alive: &dyn Fn(),
     ) -> io::Result<()> {
         let Some(previous) = SafetyCopy::find(SafetyCopy::path(config)) else {
             return Ok(());
         };
         let previous_keys = previous.count_keys(keep_alive)?;
-        let needed_keys = match unix_ms() / 1000 - previous.written_s > INCIDENT_S {
-            true => previous_keys / 2,
-            false => previous_keys + previous_keys / 10,
+        let needed_keys = match loss {
+            _ if unix_ms() / 1000 - previous.written_s > INCIDENT_S => previous_keys / 2,
+            Loss::Most => previous_keys - previous_keys / 10,
+            Loss::Part => previous_keys + previous_keys / 10,
         };
         if keys > needed_keys {
             return Ok(());
