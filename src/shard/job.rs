@@ -125,6 +125,11 @@ impl Job {
         })
     }
 
+    /// Lowers the budget of the reply, if it is higher than this.
+    pub fn limit_reply(&mut self, budget: Budget) {
+        self.budget = self.budget.min(budget);
+    }
+
     /// Runs the job with these entries, which are sorted by key. `out` has what its handler has replied.
     pub fn run(self, entries: &[KeyEntry], args: &Args<'_>, mut out: Vec<u8>) -> Computed {
         let reply = &mut Reply::new(&mut out, args.caller.resp3).within(self.budget);

@@ -116,7 +116,7 @@ impl LongCommands {
         cx: &mut Context,
         shards: &mut Shards<'_>,
         (command, args): (&'static Registered, &Args<'_>),
-        job: Job,
+        mut job: Job,
         first: Vec<u8>,
     ) {
         assert!(
@@ -124,6 +124,12 @@ impl LongCommands {
             "{} cannot wait for its job",
             command.name
         );
+        // The reply to a write must not fail, because it may hold elements that the write has removed.
+        if command.spec.flags.has(Flags::READONLY) {
+            let size = || command.reply_size(shards.at(&args.key(command.first_key.into())), args);
+            let expected_bytes = command.has_one_key().then(size).flatten();
+            job.limit_reply(cx.room_for_reply(expected_bytes.unwrap_or(0)));
+        }
         let (keys, reader) = (command.distinct_keys(args), Arc::<Reader>::default());
         let locked = if job.kind == Kind::Detached {
             &[][..]

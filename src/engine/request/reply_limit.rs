@@ -2,7 +2,7 @@
 
 use slotwise_dispatch::spec::Flags;
 use slotwise_dispatch::table::Registered;
-use slotwise_foundation::base::budget::process_bytes_max;
+use slotwise_foundation::base::budget::{Budget, process_bytes_max};
 
 use crate::context::Context;
 
@@ -78,6 +78,23 @@ impl Context {
         self.publish_memory();
         let in_flight = self.server.observatory.in_flight_memory();
         self.server.is_filled_by(in_flight)
+    }
+
+    /// What one more large reply may take while other requests use or have reserved memory. That is half of what the process has left,
+    /// because the allocator needs more than it counts. A reply that is expected to exceed that fails early.
+    #[cold]
+    pub fn room_for_reply(&self, expected_bytes: usize) -> Budget {
+        self.publish_memory();
+        self.free_allowance(); // reports this core's load
+        let load = self.links.allowance.total() as u64;
+        let stored = self.server.observatory.settled_memory();
+        // If the data alone exceeds the available memory, the kernel evidently allows that, for example by swapping.
+        if load < REPLY_BYTES_MIN as u64 || stored > process_bytes_max() {
+            return Budget::UNLIMITED;
+        }
+        let room = ((process_bytes_max() - stored).saturating_sub(load) / 2) as usize;
+        let usable = if expected_bytes > room { 0 } else { room };
+        Budget::new(usable.max(REPLY_BYTES_MIN))
     }
 
     #[cold]

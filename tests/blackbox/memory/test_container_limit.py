@@ -8,7 +8,7 @@ import pytest
 from cgroup_kit import with_mock_cgroup
 from cluster_kit import field, log_of
 from process_kit import MEGABYTE, connect, peak_bytes, read_to_end
-from support import ErrorReply, encode, wait_until
+from support import ErrorReply, encode, readable, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.jemalloc, pytest.mark.shards(2)]
 
@@ -148,6 +148,21 @@ def test_unread_replies_stay_within_the_limit(contained, clients, replies):
             stack.enter_context(connect(server)).sendall(encode("LRANGE", "list", 0, -1) * replies)
         wait_until(lambda: field(server, "evicted_clients") > 0, 60, "a stalled client to be closed")
         assert field(server, "used_memory_peak") < 256 * MEGABYTE
+
+
+@pytest.mark.parametrize("clients, replies", [(6, 1), (1, 6)])
+def test_few_large_replies_that_are_not_read_stay_within_the_limit(contained, clients, replies):
+    with contained(256) as server, server.client() as client, contextlib.ExitStack() as stack:
+        for _ in range(25):
+            client.must("RPUSH", "list", *[b"v" * 1000] * 1000)
+        fill(client, 170)
+        for _ in range(clients):
+            stalled = stack.enter_context(server.client())
+            stalled.send_raw(encode("LRANGE", "list", 0, -1) * replies)
+            assert readable(stalled, 60)
+        assert field(server, "used_memory_peak") < 256 * MEGABYTE
+        stack.close()
+        wait_until(lambda: not isinstance(client.call("LRANGE", "list", 0, -1), ErrorReply), 60, "room for the reply")
 
 
 def test_a_request_that_does_not_fit_closes_its_client(contained):
