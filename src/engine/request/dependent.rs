@@ -4,8 +4,8 @@
 //! shortest run of requests that separates no such pair. Only the first request of a range may wait, and it waits for all that the
 //! range needs.
 //!
-//! A wait for a locked key respects ranges of related requests. A wait for memory, a snapshot, replication or a pause respects only
-//! dependent ones, because the replies of many large reads must not have to fit into memory together.
+//! A wait for a locked key, eviction, a snapshot, replication or a pause respects ranges of related requests. A wait for memory in flight
+//! respects only dependent ones, because the replies of many large reads must not have to fit into memory together.
 
 use std::ops::Range;
 
@@ -121,8 +121,8 @@ pub(super) fn range_at<'a>(
     (range.start == index).then(|| &items[range])
 }
 
-/// Whether the request at `index` belongs to a range of dependent requests that has begun before it.
+/// Whether the request at `index` belongs to a range of related requests that has begun before it.
 #[cold]
 pub(super) fn is_within_range(items: &[Item], index: usize) -> bool {
-    range_at(items, index, are_dependent, &mut 0).is_none()
+    range_at(items, index, are_related, &mut 0).is_none()
 }

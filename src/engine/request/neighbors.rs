@@ -90,7 +90,7 @@ impl<'a> Neighbors<'a> {
         }
     }
 
-    /// Whether the request depends on an earlier one, or lies between two that depend on each other. It then must not wait.
+    /// Whether the request is related to an earlier one, or lies between two related ones. It then must not wait.
     pub fn is_within_range(&self) -> bool {
         is_within_range(&self.parsed.items, self.index)
     }

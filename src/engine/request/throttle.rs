@@ -91,30 +91,16 @@ impl RequestThrottle {
     ) -> Option<Disposition> {
         let throttles_writes =
             self.holds_writes | (self.is_pipelined & core.lacks_memory_for_writes());
-        if throttles_writes || core.cx.has_backpressure() {
-            let disposition = self.check_dependent(core, connection, all_args, items, index);
-            if disposition.is_some() {
-                return disposition;
-            }
+        let has_backpressure = core.cx.has_backpressure();
+        if throttles_writes | core.cx.links.locks.has_any()
+            && let Some(disposition) = self.check_related(core, connection, all_args, items, index)
+        {
+            return Some(disposition);
         }
-        match core.cx.links.locks.has_any() {
-            true => self.check_related(core, connection, all_args, items, index),
+        match has_backpressure {
+            true => self.check_dependent(core, connection, all_args, items, index),
             false => None,
         }
-    }
-
-    #[cold]
-    fn check_dependent(
-        &mut self,
-        core: &mut Core,
-        connection: &mut Connection,
-        all_args: &Args<'_>,
-        items: &[Item],
-        index: usize,
-    ) -> Option<Disposition> {
-        let range = range_at(items, index, are_dependent, &mut self.searched_dependent)?;
-        core.await_throttles(connection, all_args, &range[1..])
-            .or_else(|| hold(&mut core.cx, connection, all_args, range))
     }
 
     #[cold]
@@ -132,7 +118,24 @@ impl RequestThrottle {
             client if client.primary => &items[index..=index],
             _ => range_at(items, index, are_related, &mut self.searched_related)?,
         };
+        let throttled = core.await_throttles(connection, all_args, &range[1..]);
+        if throttled.is_some() || !core.cx.links.locks.has_any() {
+            return throttled;
+        }
         core.long
             .await_keys(&core.cx, &mut core.clients, connection, all_args, range)
+    }
+
+    #[cold]
+    fn check_dependent(
+        &mut self,
+        core: &mut Core,
+        connection: &mut Connection,
+        all_args: &Args<'_>,
+        items: &[Item],
+        index: usize,
+    ) -> Option<Disposition> {
+        let range = range_at(items, index, are_dependent, &mut self.searched_dependent)?;
+        hold(&mut core.cx, connection, all_args, range)
     }
 }

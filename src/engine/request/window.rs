@@ -428,7 +428,8 @@ impl<'a> Window<'a> {
             });
         }
         let earlier = self.client.multi.as_ref().filter(|_| span.multi.is_none());
-        if count == 0
+        // A transaction with a refused command only gets an error, and must not end the batch for that.
+        if count == 0 && !earlier.is_some_and(|earlier| earlier.refused)
             || order == Order::Alone
             || self.core.cx.has_monitors()
             || !may_batch(&self.core.cx, self.client)

@@ -181,6 +181,8 @@ impl Core {
             _ if self.memory.is_short()
                 && !connection.client.primary
                 && has(Flags::DENYOOM)
+                // Earlier requests of the batch may free memory, so the holder of the shard decides.
+                && !connection.batch.as_ref().is_some_and(|batch| batch.writes())
                 && self.memory.make_room(&mut self.cx, &mut self.clients) == Room::Nothing =>
             {
                 (

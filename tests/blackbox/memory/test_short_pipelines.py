@@ -14,8 +14,10 @@ TAGS = pytest.mark.parametrize("tag", ["", "{t}"], ids=["many-slots", "one-slot"
 def test_a_deletion_makes_room_for_the_writes_behind_it(servers, tag):
     with servers.slotwise("--maxmemory-policy", "allkeys-lru", *DEBUG) as server, server.client() as client:
         client.must("DEBUG", "POPULATE", 2000, "cached", 10_000)
+        # The cores keep some memory from the first long pipeline that they see.
+        client.pipeline([("DEL", "missing"), *(("SET", f"{tag}earlier:{n}", bytes(100)) for n in range(2000))])
         client.must("SETRANGE", f"{tag}old", 8 * MIB, "x")
-        client.must("CONFIG", "SET", "maxmemory", field(server, "used_memory") + 100_000)
+        client.must("CONFIG", "SET", "maxmemory", field(server, "used_memory") + 150_000)
         client.pipeline([("DEL", f"{tag}old"), *(("SET", f"{tag}{n}", bytes(100)) for n in range(2000))])
         assert field(server, "evicted_keys") == 0
 

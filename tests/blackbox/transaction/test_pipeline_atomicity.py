@@ -190,7 +190,8 @@ def test_increments_are_consecutive_while_eviction_delays_writes(servers):
         assert field(server, "evicted_keys") > 0
 
 
-@pytest.mark.parametrize("write", [[("SET", "{t}a", 1)], [("MSET", "{t}a", 1, "{t}b", 2)]], ids=["SET", "MSET"])
+@pytest.mark.parametrize("write", [[("SET", "{t}a", 1)], [("MSET", "{t}a", 1, "{t}b", 2)], [("MULTI",), ("SET", "{t}a", 1), ("EXEC",)]],
+                         ids=["SET", "MSET", "EXEC"])
 def test_a_refused_write_neither_divides_its_pipeline_nor_is_stored(servers, write):
     with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
         workers = connect(stack, server)
@@ -198,5 +199,26 @@ def test_a_refused_write_neither_divides_its_pipeline_nor_is_stored(servers, wri
         workers[0].must("CONFIG", "SET", "maxmemory", 1)
         pipeline = [("LPOP", "{t}jobs"), *write, ("LPOP", "{t}jobs")]
         for _ in range(20):
-            for first, error, second in at_once(workers, pipeline):
-                assert error.startswith(b"OOM") and int(second) == int(first) + 1
+            for first, *between, second in at_once(workers, pipeline):
+                assert any(b"OOM" in reply for reply in between) and int(second) == int(first) + 1
+        assert workers[0].must("EXISTS", "{t}a") == 0
+
+
+@pytest.mark.parametrize("write", [[("MSET", "{t}a", 1, "{t}b", 2)], [("MULTI",), ("SET", "{t}a", 1), ("EXEC",)]], ids=["MSET", "EXEC"])
+def test_a_deletion_makes_room_for_a_write_to_its_slot_on_a_full_server(servers, write):
+    with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
+        for client in connect(stack, server):
+            client.must("CONFIG", "SET", "maxmemory", 0)
+            client.must("SETRANGE", "{t}large", 8_000_000, "x")
+            client.must("CONFIG", "SET", "maxmemory", field(server, "used_memory") - 4_000_000)
+            assert client.pipeline([("DEL", "{t}large"), *write])[-1] in (b"OK", [b"OK"])
+
+
+def test_two_reads_of_a_slot_wait_for_a_paused_write_between_them(servers):
+    with servers.slotwise(*STEADY) as server, server.client() as client, contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
+        readers = connect(stack, server)
+        client.must("CLIENT", "PAUSE", 600_000, "WRITE")
+        replies = pool.submit(at_once, readers, [("GET", "n"), ("SET", "other", 1), ("GET", "n")])
+        wait_until(lambda: field(server, "blocked_clients") == WORKERS, 60, "the readers to wait")
+        client.pipeline([("CLIENT", "UNPAUSE"), ("INCR", "n")])
+        assert all(first == second for first, _, second in replies.result())
