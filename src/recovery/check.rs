@@ -73,7 +73,7 @@ pub struct Mend {
     dropped: Vec<PathBuf>,
     /// The repair may drop acknowledged writes, not just an incomplete end.
     loses_writes: bool,
-    /// The truncations follow a loss of power. Until all are made, the manifest must keep telling startup about that loss.
+    /// The logs lost data in a crash. Until all are truncated, the manifest must keep telling startup about that crash.
     truncates_first: bool,
     /// The manifest was lost.
     is_rebuilt: bool,
@@ -587,8 +587,8 @@ pub(super) fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<
                     .generations
                     .split_at(if is_broken { at + 1 } else { last });
             // Unless the manifest says that the logs are synced, the next start would take the truncations for lost appends.
-            let was_crash = !matches!(ending, Ending::Synced) && !is_broken;
-            let was_loss = was_crash && judged.may_lack_appends;
+            let was_crash = !matches!(ending, Ending::Synced);
+            let was_loss = was_crash && (judged.may_lack_appends || is_broken);
             let truncates_first = was_loss && !manifest.has_journal;
             let is_changed = !dropped.is_empty() || manifest.has_journal || was_crash;
             let manifest = is_changed.then(|| Manifest {

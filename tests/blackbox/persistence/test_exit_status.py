@@ -212,6 +212,20 @@ def test_a_power_failure_is_a_problem_only_if_it_has_damaged_the_logs(servers, s
             is_healthy(server.dir, scratch)
 
 
+@pytest.mark.parametrize("turn", [3, 9, 18])
+def test_one_repair_is_enough_for_a_log_that_is_corrupt_after_a_crash(servers, scratch, turn):
+    with servers.slotwise(*AOF, shards=4) as server, server.client() as client:
+        for number in range(20):
+            client.pipeline([("SET", key, f"value{number}") for key in "abcdefgh"])
+        kill(server)
+        log = Path(files(server.dir, "*.incr.aof")[0])
+        value = b"value%d\r\n" % turn
+        log.write_bytes(log.read_bytes().replace(b"$%d\r\n%s" % (len(value) - 2, value), b"?%d\r\n%s" % (len(value) - 2, value), 1))
+        fails("check", server.dir)
+        succeeds("check", server.dir, "--fix", "--yes")
+        is_healthy(server.dir, scratch)
+
+
 def test_one_file_of_an_aof_does_not_pass_for_its_data(servers, scratch):
     with servers.slotwise(*AOF, shards=2) as server, server.client() as client:
         client.must("MSET", "a", 1, "b", 2)
