@@ -140,6 +140,8 @@ impl Core {
         let naps = refuses
             || has_corked_output
             || self.cx.awaits_demotion
+            // The snapshot's wakeup is lost if it comes while the core is awake.
+            || self.cx.restrictions.snapshot_memory_full
             || self.clients.suspended.has(Awaited::Memory)
             || self.clients.outbox.is_choked();
         let limit = match naps {

@@ -215,13 +215,18 @@ fn configure(config: &mut Config, seed: u64) {
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn long_commands_and_snapshots_let_no_other_client_into_a_pipeline() {
-    check_seeds(100, |seed| {
+    let simulate = |seed| {
         let adjust = |config: &mut Config| {
             configure(config, seed);
             config.appendonly = true;
         };
         simulate_workload(seed, adjust, Workload::focus_on_isolation)
-    });
+    };
+    // In the first schedule a transaction is queued between two local EXECs. In the others a snapshot catches up just before a core sleeps.
+    for seed in [2081, 1826, 2162] {
+        simulate(seed).unwrap();
+    }
+    check_seeds(100, simulate);
 }
 
 #[test]

@@ -40,7 +40,15 @@ impl Core {
         self.cx.counters().transactions.add(1);
         // A script over its time limit admits only WATCH.
         let may_run = !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(..));
-        let Some(held) = may_run.then(|| self.borrow_all(&participants)).flatten() else {
+        // A local EXEC does not wait for transactions that began after its arrival, or other clients would run within its pipeline.
+        let barrier = match task {
+            ShardsTask::Exec(_) if !connection.client.primary => connection.barrier,
+            _ => self.cx.links.barrier(),
+        };
+        let Some(held) = may_run
+            .then(|| self.borrow_after(&participants, barrier))
+            .flatten()
+        else {
             self.cx.counters().waits.add(1);
             self.clients
                 .suspended
@@ -109,13 +117,18 @@ impl Core {
     /// Takes all participants' shards without waiting, or none. Requests that were sent to them from here, or are queued for
     /// them, must run first.
     pub(crate) fn borrow_all(&mut self, participants: &[u16]) -> Option<Held> {
+        self.borrow_after(participants, self.cx.links.barrier())
+    }
+
+    /// The same, but the home shard alone need only have run the transactions up to `barrier`.
+    fn borrow_after(&mut self, participants: &[u16], barrier: u64) -> Option<Held> {
         self.aof.flush_fragments(&mut self.cx); // the caller may keep the home shard for long
         let only_home = participants
             .iter()
             .all(|&one| usize::from(one) == self.cx.index);
         if only_home
             && (self.cx.shards > 1 || self.transactions.all().next().is_none())
-            && self.cx.link().has_passed(self.cx.links.barrier())
+            && self.cx.link().has_passed(barrier)
         {
             return self.cx.shard.take().map(|shard| vec![shard]); // like any local command
         }
