@@ -274,10 +274,10 @@ impl Core {
             || window.has_unconfined_exec();
         let (count, order) = plan::plan(&window.orders, open, home.filter(|_| !needs_batch), need)
             .ok_or(Disposition::Wait)?;
-        // The home shard's log keeps the order of its own writes.
+        // The home shard's log keeps the order of its own writes. An open batch gets here only if it has begun inline, with a long write.
         let stays_in_one_log = || {
             let mut owners = (0..count).flat_map(|index| &need(index).owners);
-            order == Order::Alone
+            (order == Order::Alone || open.is_some())
                 && owners.all(|it| usize::from(*it) == cx.index)
                 && connection.unlogged.exclusive_round != cx.round.number()
         };
@@ -340,7 +340,8 @@ impl Core {
             .get(joining)
             .and_then(|item| item.command)
             .is_some_and(is_exec);
-        joining >= count && !leaves_exec && !self.aof.awaits_disk(&self.cx, connection)
+        let has_used_other_logs = connection.unlogged.exclusive_round == self.cx.round.number();
+        joining >= count && !(leaves_exec || has_used_other_logs)
     }
 
     /// Defers requests that publish until the subscriptions that arrived before them have run.
