@@ -70,7 +70,9 @@ pub(super) fn of_names(source: &Source) -> Vec<String> {
     for file in source.files() {
         // The logs that a manifest lists begin empty, but a file by itself is empty after a failed copy.
         let must_have_data = !is_stream(&file) && (file == path || has_extension(&file, "rdb"));
-        if must_have_data && fs::metadata(&file).is_ok_and(|it| it.is_file() && it.len() == 0) {
+        if must_have_data
+            && fs::metadata(&file).is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0)
+        {
             defects.push(emptiness(&file));
         }
     }

@@ -28,7 +28,7 @@ pub struct Skipped {
 }
 
 impl Skipped {
-    /// An error if `appendonly` chooses the older of the server's own two data sets. Its text is for whoever started the server.
+    /// An error if `appendonly` chooses the older of the server's own two data sets. Its text is for the operator.
     pub fn check_none_is_newer(
         config: &Arc<Config>,
         tiers: &Arc<Tiers>,

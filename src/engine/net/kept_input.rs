@@ -37,9 +37,9 @@ impl Connection {
 
     /// The bytes that its incomplete request has announced, and that have not arrived.
     pub fn missing_input(&self) -> usize {
-        let long = self.long.as_ref().filter(|it| it.is_coming());
-        long.map_or(self.needs.saturating_sub(self.pending_input()), |it| {
-            it.missing()
+        let long = self.long.as_ref().filter(|long| long.is_coming());
+        long.map_or(self.needs.saturating_sub(self.pending_input()), |long| {
+            long.missing()
         })
     }
 
@@ -198,7 +198,8 @@ impl Connection {
 
     /// Removes the next `count` bytes of the kept input and returns them. Of a large buffer, it copies the shorter side.
     pub fn split_input(&mut self, count: usize) -> Bytes {
-        let (start, end) = (self.input_at, self.input_at + count);
+        let start = self.input_at;
+        let end = start + count;
         let rest = &self.input[end..];
         if count < rest.len().max(self.input.capacity() / 8).max(INPUT_EXACT) {
             let bytes = Bytes::copy_from_slice(&self.input[start..end]);

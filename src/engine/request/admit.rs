@@ -153,7 +153,8 @@ impl Core {
             let Ok(Found { command, .. }) = resolve_command(&self.cx, args, item) else {
                 continue;
             };
-            let (cx, clients) = (&mut self.cx, &mut self.clients);
+            let cx = &self.cx;
+            let clients = &mut self.clients;
             match checks::check(cx, &connection.client, command, args) {
                 // That write will be dropped, and the client still gets the replies before it.
                 Err(Obstacle::Paused) if connection.state.is_half_closed() => return None,

@@ -107,7 +107,7 @@ pub(super) fn ranges(items: &[Item], relation: Relation) -> impl Iterator<Item =
 }
 
 /// The range that begins at `index`, unless that request belongs to an earlier one. `searched` saves work between ascending calls.
-#[inline]
+#[cold]
 pub(super) fn range_at<'a>(
     items: &'a [Item],
     index: usize,

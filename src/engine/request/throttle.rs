@@ -91,16 +91,16 @@ impl RequestThrottle {
     ) -> Option<Disposition> {
         let throttles_writes =
             self.holds_writes | (self.is_pipelined & core.lacks_memory_for_writes());
-        let has_backpressure = core.cx.has_backpressure();
         if throttles_writes | core.cx.links.locks.has_any()
             && let Some(disposition) = self.check_related(core, connection, all_args, items, index)
         {
             return Some(disposition);
         }
-        match has_backpressure {
-            true => self.check_dependent(core, connection, all_args, items, index),
-            false => None,
+        if !core.cx.has_backpressure() {
+            return None;
         }
+        let range = range_at(items, index, are_dependent, &mut self.searched_dependent)?;
+        hold(&mut core.cx, connection, all_args, range)
     }
 
     #[cold]
@@ -124,18 +124,5 @@ impl RequestThrottle {
         }
         core.long
             .await_keys(&core.cx, &mut core.clients, connection, all_args, range)
-    }
-
-    #[cold]
-    fn check_dependent(
-        &mut self,
-        core: &mut Core,
-        connection: &mut Connection,
-        all_args: &Args<'_>,
-        items: &[Item],
-        index: usize,
-    ) -> Option<Disposition> {
-        let range = range_at(items, index, are_dependent, &mut self.searched_dependent)?;
-        hold(&mut core.cx, connection, all_args, range)
     }
 }

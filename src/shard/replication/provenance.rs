@@ -79,7 +79,8 @@ pub struct Provenance {
 
 /// The status with which this server replies to [`CAPABILITY`].
 pub fn status(server: &ServerState) -> String {
-    let (replication, persistence) = (&server.replication, &server.persistence);
+    let replication = &server.replication;
+    let persistence = &server.persistence;
     let role = match replication.is_replica.load(Relaxed) {
         true => "slave",
         false => "master",

@@ -2,11 +2,11 @@
 
 import contextlib
 import itertools
-import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster_kit import field
+from process_kit import repeating
 from support import encode, wait_until
 
 pytestmark = pytest.mark.shards(1, 3)
@@ -16,26 +16,19 @@ STEADY = ("--move-clients", "no")
 
 
 @contextlib.contextmanager
-def repeating(server, *pipelines):
+def sending(server, *pipelines):
     """Sends each pipeline again and again on a connection of its own. Yields the numbers of the answered ones."""
-    stop = threading.Event()
     counts = [0] * len(pipelines)
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(server.client()) for _ in pipelines]
 
-    def repeat(index):
-        with server.client() as client:
-            while not stop.is_set():
-                client.pipeline(pipelines[index](counts[index]))
-                counts[index] += 1
+        def send(index, turn):
+            clients[index].pipeline(pipelines[index](turn - 1))
+            counts[index] = turn
 
-    with ThreadPoolExecutor(len(pipelines)) as pool:
-        threads = [pool.submit(repeat, index) for index in range(len(pipelines))]
-        try:
-            wait_until(lambda: all(counts), 60, "the other clients to begin")
-            yield counts
-        finally:
-            stop.set()
-        for thread in threads:
-            thread.result()
+        completed = stack.enter_context(repeating(send, len(pipelines)))
+        wait_until(completed, 60, "the other clients to begin")
+        yield counts
 
 
 def connect(stack, server):
@@ -73,7 +66,7 @@ def test_a_long_command_lets_no_other_client_into_its_pipeline(servers, between,
     with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
         clients = connect(stack, server)
         fill(clients[0])
-        with repeating(server, lambda _: [("INCR", "{t}n")]):
+        with sending(server, lambda _: [("INCR", "{t}n")]):
             for client in clients:
                 replies = client.pipeline([("GET", "{t}n"), *between, last])
                 assert int(replies[0]) == int(replies[-1])
@@ -83,7 +76,7 @@ def test_draining_a_long_list_loses_no_element(servers):
     with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
         clients = connect(stack, server)
         drained = []
-        with repeating(server, lambda count: [("RPUSH", "buffer", count)]) as pushed:
+        with sending(server, lambda count: [("RPUSH", "buffer", count)]) as pushed:
             for client in clients:
                 client.must("LPUSH", "buffer", *["old"] * LONG)
                 drained += client.pipeline([("LRANGE", "buffer", 0, -1), ("DEL", "buffer")])[0]
@@ -94,7 +87,7 @@ def test_draining_a_long_list_loses_no_element(servers):
 def test_a_long_write_and_the_deletion_of_its_source_lose_no_member(servers):
     with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
         clients = connect(stack, server)
-        with repeating(server, lambda count: [("SADD", "{t}new", f"added:{count}")]) as added:
+        with sending(server, lambda count: [("SADD", "{t}new", f"added:{count}")]) as added:
             for n, client in enumerate(clients):
                 client.must("SADD", "{t}new", *range(LONG))
                 client.pipeline([("SUNIONSTORE", f"{{t}}{n}", "{t}new"), ("DEL", "{t}new")])
@@ -105,7 +98,7 @@ def test_workers_get_each_job_once_while_other_clients_read_the_whole_queue(serv
     with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
         workers = connect(stack, server)
         workers[0].must("RPUSH", "jobs", *range(2 * LONG))
-        with repeating(server, *[lambda _: [("LRANGE", "jobs", 0, -1)]] * 2):
+        with sending(server, *[lambda _: [("LRANGE", "jobs", 0, -1)]] * 2):
             rounds = [at_once(workers, [("LRANGE", "jobs", 0, 4), ("LTRIM", "jobs", 5, -1)]) for _ in range(20)]
         taken = [int(job) for replies in rounds for jobs, _ in replies for job in jobs]
         assert sorted(taken) == list(range(20 * WORKERS * 5))
@@ -118,7 +111,7 @@ def test_long_readers_of_several_keys_do_not_starve_a_pipeline_that_writes_them_
         for key in keys:
             writers[0].must("RPUSH", key, *range(5 * LONG))
         readers = [lambda _, key=key: [("SORT_RO", key, "DESC", "LIMIT", 0, 1)] for key in keys]
-        with repeating(server, *readers):
+        with sending(server, *readers):
             for replies in at_once(writers, [("RPUSH", key, 1) for key in keys]):
                 assert len(set(replies)) == 1
 
@@ -128,7 +121,7 @@ def test_other_clients_run_between_the_windows_of_a_long_pipeline_of_long_comman
     with servers.slotwise(*STEADY) as server, contextlib.ExitStack() as stack:
         clients = connect(stack, server)
         fill(clients[0])
-        with repeating(server, lambda _: [("INCR", "{t}n")]):
+        with sending(server, lambda _: [("INCR", "{t}n")]):
             for client in clients[:3]:
                 def has_gap():
                     counters = client.pipeline(pipeline)[::2]

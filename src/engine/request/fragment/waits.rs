@@ -37,7 +37,8 @@ impl Execution<'_> {
         if self.section.is_granted || args.caller.primary || self.long_commands() > 0 {
             return false;
         }
-        let (command, view) = (core.cx.table.by_id(command), &core.cx.allowance);
+        let command = core.cx.table.by_id(command);
+        let view = &core.cx.allowance;
         let size = || command.reply_size(&self.held[self.at], &args);
         let bytes = match command.has_one_key().then(size).flatten() {
             Some(bytes) if bytes >= view.large => Some(bytes),
