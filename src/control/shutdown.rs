@@ -3,6 +3,9 @@
 //! A cluster node first hands over (`cluster/departure.rs`), and then redirects its clients for a moment (`linger.rs`).
 //! The server waits for replicas that lag, for `shutdown-timeout` seconds at most, and pauses writes meanwhile;
 //! SHUTDOWN ABORT cancels the stop. Then it writes the last snapshot, if one is wanted, and stops the cores.
+//!
+//! The server cannot stop while it writes the initial AOF. SHUTDOWN then gets an error. The sender of a signal cannot get one and does
+//! not try again, so its stop is postponed until the AOF is complete.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,6 +68,8 @@ pub(super) struct Shutdown {
     /// When SIGINT came last, in milliseconds on the steady clock.
     interrupted_ms: i64,
     waiting_to_stop: Option<Waiting>,
+    /// A stop that a signal has asked for, and that begins again when the initial AOF is complete.
+    postponed: Option<ShutdownWay>,
     /// The clients (core and ticket) that have asked for the shutdown, while the final snapshot is written.
     stopping_for: Option<Vec<(u16, u64)>>,
 }
@@ -76,6 +81,7 @@ impl Shutdown {
             signals,
             interrupted_ms: 0,
             waiting_to_stop: None,
+            postponed: None,
             stopping_for: None,
         }
     }
@@ -95,7 +101,7 @@ impl Shutdown {
             let before = waiting.map(|waiting| waiting.askers);
             let before = before.or(self.end_final_save(cx)).unwrap_or_default();
             let askers = before.into_iter().chain(asker).collect();
-            self.finish_shutdown(cx, acceptor, replication, Some(false), way.force, askers);
+            self.finish_shutdown(cx, acceptor, replication, way, askers);
             return;
         }
         if let Some(askers) = &mut self.stopping_for {
@@ -106,8 +112,7 @@ impl Shutdown {
             waiting.askers.extend(asker);
             return;
         }
-        let ShutdownWay { save, force, .. } = way;
-        if save != Some(false)
+        if way.save != Some(false)
             && let Some((from, ticket)) = asker
         {
             // The changes of a script that runs too long would be lost. The client has to accept that with NOSAVE (7.2).
@@ -134,7 +139,7 @@ impl Shutdown {
         let departure = Departure::begin(cx, way.failover).filter(|_| timeout > 0 || way.failover);
         let has_replicas = replication.replicas.without_backups().count() > 0;
         if departure.is_none() && !way.safe && (timeout == 0 || !has_replicas) {
-            self.finish_shutdown(cx, acceptor, replication, save, force, askers);
+            self.finish_shutdown(cx, acceptor, replication, way, askers);
             return;
         }
         let until_ms = steady_ms().saturating_add(timeout * 1000);
@@ -233,7 +238,7 @@ impl Shutdown {
             cx.spread_pause();
             return fail_shutdown(cx, askers);
         }
-        self.finish_shutdown(cx, acceptor, replication, way.save, way.force, askers);
+        self.finish_shutdown(cx, acceptor, replication, way, askers);
     }
 
     /// Begins the stop that a signal has asked for.
@@ -246,6 +251,9 @@ impl Shutdown {
         if cx.server.cron_paused.load(Ordering::Relaxed) {
             return;
         }
+        if let Some(way) = self.postponed.take_if(|_| !is_writing_initial_aof(cx)) {
+            self.shut_down(cx, acceptor, replication, way, None);
+        }
         for at in 0..self.signals.len() {
             if !self.signals[at].swap(false, Ordering::Relaxed) {
                 continue;
@@ -257,7 +265,7 @@ impl Shutdown {
             if name == "SIGINT" {
                 let now = steady_ms();
                 let last = std::mem::replace(&mut self.interrupted_ms, now);
-                if self.is_under_way() || now - last < INSIST_MS {
+                if self.is_under_way() || self.postponed.is_some() || now - last < INSIST_MS {
                     exit_at_once(cx);
                 }
             }
@@ -273,8 +281,8 @@ impl Shutdown {
 
     /// SHUTDOWN ABORT: false when there is no stop to cancel.
     pub(super) fn abort_shutdown(&mut self, cx: &mut Context) -> bool {
-        // A signal that has not been handled yet is such a stop too.
-        let mut signalled = false;
+        // A signal that has been postponed, or has not been handled yet, is such a stop too.
+        let mut signalled = self.postponed.take().is_some();
         for signal in &self.signals {
             signalled |= signal.swap(false, Ordering::Relaxed);
         }
@@ -296,27 +304,27 @@ impl Shutdown {
         cx: &mut Context,
         acceptor: &Acceptor,
         replication: &mut Replication,
-        save: Option<bool>,
-        force: bool,
+        way: ShutdownWay,
         askers: Vec<(u16, u64)>,
     ) {
-        let status = &cx.server.persistence;
-        let loading = status.loading.blocks_data();
-        let log = &status.log;
-        let is_beginning =
-            !log.complete.load(Ordering::Relaxed) && !log.health.has_last_rewrite_failed();
-        if cx.config.appendonly && !loading && is_beginning {
-            // A start would read the append-only files, which do not hold the data yet. After a failure there are none, and as in
-            // Redis nothing is waited for.
+        let ShutdownWay { save, force, .. } = way;
+        if is_writing_initial_aof(cx) {
             if force {
                 log::warn!("Writing initial AOF. Exit anyway.");
+            } else if askers.is_empty() {
+                log::warn!(
+                    "Writing initial AOF. The server stops when it is complete. SHUTDOWN FORCE stops it at once."
+                );
+                self.postponed = Some(way);
+                cx.spread_pause();
+                return refuse_shutdown(cx, askers);
             } else {
                 log::warn!("Writing initial AOF, can't exit.");
                 cx.spread_pause();
-                fail_shutdown(cx, askers);
-                return;
+                return fail_shutdown(cx, askers);
             }
         }
+        self.postponed = None;
         if !saves_at_end(cx, save) {
             stop(cx, acceptor, replication);
             return;
@@ -352,6 +360,16 @@ impl Shutdown {
         cx.spread_pause();
         fail_shutdown(cx, askers);
     }
+}
+
+/// Whether a start would read append-only files that do not hold the data yet. After a failure there are none, and as in Redis nothing is
+/// waited for.
+fn is_writing_initial_aof(cx: &Context) -> bool {
+    let status = &cx.server.persistence;
+    cx.config.appendonly
+        && !status.loading.blocks_data()
+        && !status.log.complete.load(Ordering::Relaxed)
+        && !status.log.health.has_last_rewrite_failed()
 }
 
 fn saves_at_end(cx: &Context, save: Option<bool>) -> bool {

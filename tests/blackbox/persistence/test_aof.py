@@ -50,6 +50,45 @@ def test_appendonly_and_appendfsync_change_at_run_time(servers, directory):
             assert client.call("DBSIZE") == 253, "the rest is"
 
 
+def signal_during_the_first_rewrite(server, client, number=signal.SIGTERM):
+    client.must("MSET", *(word for key in range(100) for word in (f"key:{key}", "x")))
+    client.must("CONFIG", "SET", "rdb-key-save-delay", HOLD_US, "appendonly", "yes")
+    assert client.call("SHUTDOWN") == b"ERR Errors trying to SHUTDOWN. Check logs."
+    server.process.send_signal(number)
+    wait_until(lambda: "The server stops when it is complete" in server.log_tail(20), 10, "the signal")
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_during_the_first_rewrite_stops_the_server_afterward(servers, directory, number):
+    with run(servers, directory, "--save", "") as server, server.client() as client:
+        signal_during_the_first_rewrite(server, client, number)
+        client.must("SET", "late", "x")
+        client.send("CONFIG", "SET", "rdb-key-save-delay", 0)
+        assert server.process.wait(60) == 0
+    with run(servers, directory, *AOF) as server, server.client() as client:
+        assert client.call("DBSIZE") == 101
+
+
+def test_a_stop_that_waits_for_the_first_rewrite_can_be_aborted(servers, directory):
+    with run(servers, directory) as server, server.client() as client:
+        signal_during_the_first_rewrite(server, client)
+        assert client.call("SHUTDOWN", "ABORT") == b"OK"
+        client.must("CONFIG", "SET", "rdb-key-save-delay", 0)
+        assert rewritten(client)
+        assert client.call("SHUTDOWN", "ABORT") == b"ERR No shutdown in progress."
+
+
+@pytest.mark.parametrize("way, status", [("force", 0), ("sigint", 1)])
+def test_a_stop_that_waits_for_the_first_rewrite_can_be_forced(servers, directory, way, status):
+    with run(servers, directory, "--save", "") as server, server.client() as client:
+        signal_during_the_first_rewrite(server, client)
+        if way == "force":
+            client.send("SHUTDOWN", "FORCE")
+        else:
+            server.process.send_signal(signal.SIGINT)
+        assert server.process.wait(60) == status
+
+
 def test_a_kill_during_the_first_rewrite_leaves_the_earlier_data(servers, directory):
     saved = 100
     with run(servers, directory) as server:
