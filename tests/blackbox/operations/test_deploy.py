@@ -292,6 +292,32 @@ def test_scheduled_backups_of_a_cluster_are_rotated(clusters, scratch):
     assert [sorted(os.listdir(backup)) for backup in scratch.glob("slotwise-*")] == [["cluster.json", "node-1.rdb.gz"]] * 2
 
 
+@pytest.mark.parametrize("options", [(), ("--cluster",)], ids=["server", "cluster"])
+def test_backups_of_an_emptied_server_do_not_displace_the_last_complete_one(clusters, scratch, options):
+    def back_up():
+        command = [DEPLOY / "docker/scheduled-backup.sh", scratch, "2", "-p", str(node.port), *(options or ["--single-node"])]
+        done = subprocess.run(command, env=environment, check=True, capture_output=True, text=True, timeout=60)
+        return sorted(backup.name for backup in scratch.glob("slotwise-*")), done.stderr
+
+    node = clusters.node()
+    environment = {"PATH": f"{Path(support.default_slotwise()).parent}:{os.environ['PATH']}"}
+    with node.client() as client:
+        client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        wait_until(lambda: is_ok(node), 30, "the cluster to serve")
+        client.must("SET", "order", os.urandom(20_000))
+        back_up()
+        client.must("SET", "invoice", os.urandom(5_000))
+        complete = back_up()[0][-1]
+        client.must("FLUSHALL")
+        for _ in range(4):
+            names, errors = back_up()
+            assert complete in names
+        assert len(names) == 3 and f"Kept {complete}" in errors
+        client.must("SET", "order", os.urandom(15_000))
+        names, errors = back_up()
+        assert len(names) == 2 and complete not in names and "Kept" not in errors
+
+
 def test_the_job_that_forms_the_cluster_does_not_outlive_its_image_tag():
     assert documents("kubernetes", "cluster", "create.yaml")[0]["spec"]["ttlSecondsAfterFinished"] <= 60
 
