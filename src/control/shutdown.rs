@@ -313,7 +313,7 @@ impl Shutdown {
                 log::warn!("Writing initial AOF. Exit anyway.");
             } else if askers.is_empty() {
                 log::warn!(
-                    "Writing initial AOF. The server stops when it is complete. SHUTDOWN FORCE stops it at once."
+                    "Writing initial AOF, can't exit yet. The server stops when it is complete. SHUTDOWN FORCE stops it at once."
                 );
                 self.postponed = Some(way);
                 cx.spread_pause();
@@ -375,7 +375,7 @@ fn is_writing_initial_aof(cx: &Context) -> bool {
 fn saves_at_end(cx: &Context, save: Option<bool>) -> bool {
     // Data that are only half loaded must not replace the file they come from.
     let loading = cx.server.persistence.loading.blocks_data();
-    !loading && save.unwrap_or(!cx.config.save.is_empty())
+    !loading && save.unwrap_or_else(|| !cx.config.save.is_empty() || has_changes_without_files(cx))
 }
 
 fn replicas_are_ready(cx: &mut Context, replication: &mut Replication) -> bool {

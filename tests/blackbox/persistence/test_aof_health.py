@@ -134,15 +134,32 @@ def test_turning_the_aof_off_stores_a_failed_write_or_says_that_it_could_not(ser
     assert server.start().client().must("EXISTS", "last") == has_room_again
 
 
-@pytest.mark.shards(2)
-def test_a_shutdown_says_that_the_first_aof_could_not_be_written(servers):
+def without_the_first_aof(servers):
+    """A server without save points, whose only key is in no file because the disk is full."""
     server = servers.slotwise("--save", "").start()
     client = server.client()
     client.must("SET", "key", large_value())
     set_full(server, True)
     client.must("CONFIG", "SET", "appendonly", "yes")
     wait_until(lambda: info(client, "aof_last_bgrewrite_status") == "err", 20, "the rewrite to fail")
-    assert terminate(server) == 1
+    return server
+
+
+@pytest.mark.shards(2)
+def test_a_shutdown_waits_for_room_if_the_first_aof_could_not_be_written(servers):
+    server = without_the_first_aof(servers)
+    assert server.client().call("SHUTDOWN") == b"ERR Errors trying to SHUTDOWN. Check logs."
+    set_full(server, False)
+    assert terminate(server) == 0
+    assert servers.slotwise(*OPTIONS, "--dir", server.dir).start().client().must("EXISTS", "key") == 1
+
+
+@pytest.mark.shards(2)
+@pytest.mark.parametrize("option", ["NOSAVE", "FORCE"])
+def test_a_shutdown_says_that_the_first_aof_could_not_be_written(servers, option):
+    server = without_the_first_aof(servers)
+    server.client().send("SHUTDOWN", option)
+    assert server.process.wait(60) == 1
     assert "the AOF could not be created" in server.log_tail()
 
 

@@ -114,6 +114,17 @@ def test_a_shutdown_saves_the_other_keys_and_keeps_the_previous_snapshot(servers
     assert "may have those keys" in server.log_tail(100)
 
 
+def test_a_shutdown_saves_the_other_keys_if_they_keep_the_first_aof_from_being_written(servers):
+    server = filled(servers)
+    client = server.client()
+    corrupt(server, 3)
+    client.must("CONFIG", "SET", "save", "", "appendonly", "yes")
+    wait_until(lambda: info(client, "aof_last_bgrewrite_status") == "err", 20, "the rewrite to fail")
+    assert terminate(server) == 1
+    assert "lacks 3 keys" in server.log_tail()
+    assert servers.slotwise(*OPTIONS, *AOF, "--dir", server.dir).start().client().must("DBSIZE") == KEYS - 3
+
+
 def test_a_shutdown_with_an_aof_loses_nothing(servers):
     server = filled(servers, *AOF)
     [key] = corrupt(server, 1)
