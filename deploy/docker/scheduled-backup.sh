@@ -1,6 +1,6 @@
 #!/bin/sh
 # Writes a compressed backup that is named after the time, then deletes all but the newest KEEP. A failed backup deletes nothing.
-# Backups of a server that has lost most of its data do not displace the largest older backup.
+# An older backup stays if it is more than twice as large as every newer one, because the server may have lost its data.
 #
 #   scheduled-backup.sh DIRECTORY KEEP [OPTION...]      the options are those of "slotwise-dump backup"
 set -eu
@@ -27,17 +27,18 @@ rmdir -- "$partial"
 cd -- "$directory"
 sync .
 
-# These functions write and read lists of names that end with a null byte.
-newest_first() { printf '%s\0' "$name" && printf '%s\0' slotwise-????????T??????.???Z$suffix | grep -zvxF "$name" | sort -zr; }
-expired() { newest_first | tail -z -n "+$((keep + 1))"; }
-# Prints the size in bytes, a tab, and the name.
-largest() { du -sb --files0-from=- | sort -nr | head -n 1; }
-
-kept_bytes=$(newest_first | head -z -n "$keep" | largest | cut -f 1)
-expired_bytes=$(expired | largest | cut -f 1)
-spared=""
-if [ "${expired_bytes:-0}" -gt $((2 * kept_bytes)) ]; then
-    spared=$(expired | largest | cut -f 2)
-    echo "Kept $spared, which is more than twice as large as the newest backups. Delete it if the data has shrunk on purpose." >&2
-fi
-expired | grep -zvxF "$spared" | xargs -0 rm -rf --
+position=0 largest_newer_bytes=0
+{ echo "$name" && printf '%s\n' slotwise-* | grep -xE "slotwise-[0-9]{8}T[0-9]{6}\.[0-9]{3}Z$suffix" | grep -vxF "$name" | sort -r; } |
+    while read -r backup; do
+        position=$((position + 1))
+        bytes=$(find "$backup" -name '*.rdb.gz' -exec du -cb -- {} + | tail -n 1 | cut -f 1)
+        bytes=${bytes:-0}
+        if [ "$position" -gt "$keep" ]; then
+            if [ "$bytes" -le $((2 * largest_newer_bytes)) ]; then
+                rm -rf -- "$backup"
+                continue
+            fi
+            echo "Kept $backup, which is more than twice as large as every newer backup. Delete it if the data has shrunk on purpose." >&2
+        fi
+        [ "$bytes" -le "$largest_newer_bytes" ] || largest_newer_bytes=$bytes
+    done

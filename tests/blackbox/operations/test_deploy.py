@@ -305,14 +305,16 @@ def test_backups_of_an_emptied_server_do_not_displace_the_last_complete_one(clus
         client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         wait_until(lambda: is_ok(node), 30, "the cluster to serve")
         client.must("SET", "order", os.urandom(20_000))
+        before_shrinking = back_up()[0][-1]
+        client.must("SET", "order", os.urandom(800))
         back_up()
-        client.must("SET", "invoice", os.urandom(5_000))
+        client.must("SET", "invoice", os.urandom(200))
         complete = back_up()[0][-1]
         client.must("FLUSHALL")
         for _ in range(4):
             names, errors = back_up()
             assert complete in names
-        assert len(names) == 3 and f"Kept {complete}" in errors
+        assert names[:-2] == [before_shrinking, complete] and f"Kept {complete}" in errors
         client.must("SET", "order", os.urandom(15_000))
         names, errors = back_up()
         assert len(names) == 2 and complete not in names and "Kept" not in errors
