@@ -124,11 +124,14 @@ impl LongCommands {
             "{} cannot wait for its job",
             command.name
         );
+        let mut reply_bytes = 0;
         // The reply to a write must not fail, because it may hold elements that the write has removed.
         if command.spec.flags.has(Flags::READONLY) {
             let size = || command.reply_size(shards.at(&args.key(command.first_key.into())), args);
             let expected_bytes = command.has_one_key().then(size).flatten();
-            job.limit_reply(cx.room_for_reply(expected_bytes.unwrap_or(0)));
+            let room = cx.room_for_reply(expected_bytes.unwrap_or(0));
+            job.limit_reply(room.budget);
+            reply_bytes = room.reserved_bytes;
         }
         let (keys, reader) = (command.distinct_keys(args), Arc::<Reader>::default());
         let locked = if job.kind == Kind::Detached {
@@ -154,7 +157,7 @@ impl LongCommands {
             args: Arc::new(OwnedArgs::copy_of(args)),
             outcome: Arc::default(),
             memory: Arc::default(),
-            reserved: Reserved::new((2 * bytes).min(cx.allowance.limit / 2)),
+            reserved: Reserved::new((2 * bytes).min(cx.allowance.limit / 2).max(reply_bytes)),
             spent_before: ticks().saturating_sub(cx.clock.last()),
             at: 0,
             inputs: (job.kind == Kind::Write)

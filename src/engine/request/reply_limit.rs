@@ -14,6 +14,16 @@ const CORE_ADDRESS_BYTES: u64 = 12 << 20;
 const REPLY_BYTES_MIN: usize = 2 << 20;
 /// Writes may exceed the limit by this fraction.
 const GRACE_DIVISOR: usize = 4;
+/// A long reply that needs more than this fraction of the free memory is reserved in full.
+const SCARCE_DIVISOR: usize = 8;
+
+/// The memory for the reply to a long read.
+pub(crate) struct ReplyRoom {
+    /// What the reply may take.
+    pub budget: Budget,
+    /// What it must reserve at least, so that a read that begins before it is complete does not count on the same memory.
+    pub reserved_bytes: usize,
+}
 
 /// What happens to the next request of a transaction or pipeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,18 +93,35 @@ impl Context {
     /// What one more large reply may take while other requests use or have reserved memory. That is half of what the process has left,
     /// because the allocator needs more than it counts. A reply that is expected to exceed that fails early.
     #[cold]
-    pub fn room_for_reply(&self, expected_bytes: usize) -> Budget {
+    pub fn room_for_reply(&self, expected_bytes: usize) -> ReplyRoom {
         self.publish_memory();
         self.free_allowance(); // reports this core's load
         let load = self.links.allowance.total() as u64;
         let stored = self.server.observatory.settled_memory();
-        // If the data alone exceeds the available memory, the kernel evidently allows that, for example by swapping.
-        if load < REPLY_BYTES_MIN as u64 || stored > process_bytes_max() {
-            return Budget::UNLIMITED;
+        let Some(unused) = process_bytes_max().checked_sub(stored) else {
+            // The data alone exceeds the available memory. The kernel evidently allows that, for example by swapping.
+            return ReplyRoom {
+                budget: Budget::UNLIMITED,
+                reserved_bytes: 0,
+            };
+        };
+        let free = unused.saturating_sub(load) as usize;
+        let budget = if load < REPLY_BYTES_MIN as u64 {
+            Budget::UNLIMITED
+        } else if expected_bytes > free / 2 {
+            Budget::new(REPLY_BYTES_MIN)
+        } else {
+            Budget::new((free / 2).max(REPLY_BYTES_MIN))
+        };
+        let is_scarce = expected_bytes > free / SCARCE_DIVISOR;
+        ReplyRoom {
+            budget,
+            reserved_bytes: if is_scarce {
+                expected_bytes.min(budget.left())
+            } else {
+                0
+            },
         }
-        let room = ((process_bytes_max() - stored).saturating_sub(load) / 2) as usize;
-        let usable = if expected_bytes > room { 0 } else { room };
-        Budget::new(usable.max(REPLY_BYTES_MIN))
     }
 
     #[cold]

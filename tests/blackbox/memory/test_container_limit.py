@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from cgroup_kit import with_mock_cgroup
 from cluster_kit import field, log_of
-from process_kit import MEGABYTE, connect, peak_bytes, read_to_end
+from process_kit import MEGABYTE, connect, peak_bytes, read_to_end, wait_until_idle
 from support import ErrorReply, encode, readable, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.jemalloc, pytest.mark.shards(2)]
@@ -163,6 +163,20 @@ def test_few_large_replies_that_are_not_read_stay_within_the_limit(contained, cl
         assert field(server, "used_memory_peak") < 256 * MEGABYTE
         stack.close()
         wait_until(lambda: not isinstance(client.call("LRANGE", "list", 0, -1), ErrorReply), 60, "room for the reply")
+
+
+def test_pipelined_large_replies_do_not_count_on_the_same_free_memory(contained):
+    with contained(256) as server, server.client() as client:
+        for _ in range(25):
+            client.must("RPUSH", "list", *[b"v" * 1000] * 1000)
+        fill(client, 170)
+        for _ in range(8):  # some of the connections are on the list's core, and some are not
+            with server.client() as reader:
+                reader.send_raw(encode("LRANGE", "list", 0, -1) * 6)
+                assert readable(reader, 60)
+                wait_until_idle(server.pid)
+                assert field(server, "used_memory") < 232 * MEGABYTE, "the data and one reply"
+            wait_until(lambda: field(server, "used_memory") < 200 * MEGABYTE, 60, "the reply to be freed")
 
 
 def test_a_request_that_does_not_fit_closes_its_client(contained):
