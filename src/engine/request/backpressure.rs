@@ -87,7 +87,10 @@ pub(super) fn hold(
     all: &Args<'_>,
     items: &[Item],
 ) -> Option<Disposition> {
-    if connection.may_exceed_allowance() || !cx.has_backpressure() {
+    // An exempt connection never waits for its client. It still waits for its own batch, or its large replies would all be built at once.
+    let awaits_only_batch =
+        connection.pacing.is_exempt && connection.batch.is_some() && !connection.client.primary;
+    if connection.may_exceed_allowance() && !awaits_only_batch || !cx.has_backpressure() {
         return None;
     }
     let resolve = |it: &Item| {
@@ -115,7 +118,10 @@ pub(super) fn hold(
             .reply_size(cx.shard.as_deref()?, &it.hashed_args(all))
     };
     let replies: usize = items.iter().filter(is_home).filter_map(size).sum();
-    let bytes = replies + connection.pacing.pushed_bytes;
+    let bytes = match awaits_only_batch {
+        true => replies,
+        false => replies + connection.pacing.pushed_bytes,
+    };
     if bytes < cx.allowance.large {
         return None;
     }
