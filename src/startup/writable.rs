@@ -7,18 +7,20 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use slotwise_foundation::base::sys::write_access_advice;
 use slotwise_foundation::config::Config;
 
-/// Checks the directories that persistence writes to.
+/// Checks the directories that persistence and the bus write to.
 ///
 /// Returns a warning instead of an error for snapshots with `stop-writes-on-bgsave-error no`, which accepts failing saves.
 pub(super) fn check_data_directory(config: &Config) -> Result<Option<String>, String> {
     let problem = |directory: &Path, off: &str| {
         let error = may_create_files(directory).err()?;
         Some(format!(
-            "The data directory '{}' is not writable: {error}. Give the server's user write access, set 'dir' to another \
-             directory, or turn persistence off with {off}.",
-            directory.display()
+            "The data directory '{}' is not writable: {error}. {}, set 'dir' to another directory, or turn persistence off \
+             with {off}.",
+            directory.display(),
+            write_access_advice(&error)
         ))
     };
     if config.appendonly {
@@ -27,6 +29,18 @@ pub(super) fn check_data_directory(config: &Config) -> Result<Option<String>, St
         if let Some(text) = problem(directory, "--appendonly no --save ''") {
             return Err(text);
         }
+    }
+    if config.has_bus() {
+        let file = config.dir.join(&config.cluster_config_file);
+        let directory = file.parent().unwrap_or(&config.dir);
+        may_create_files(directory).map_err(|error| {
+            format!(
+                "The directory '{}' is not writable: {error}. A cluster node or a member of a group keeps its identity there. {}, or \
+                 set 'dir' to another directory.",
+                directory.display(),
+                write_access_advice(&error)
+            )
+        })?;
     }
     if config.save.is_empty() {
         return Ok(None);
@@ -46,7 +60,16 @@ pub(super) fn check_log_file(path: &Path) -> Result<(), String> {
         }
         opened => opened.map(drop),
     };
-    checked.map_err(|error| format!("Can't open the log file '{}': {error}", path.display()))
+    checked.map_err(|error| {
+        let problem = format!("Can't open the log file '{}': {error}", path.display());
+        match error.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                let advice = write_access_advice(&error);
+                format!("{problem}. {advice}, or change 'logfile'.")
+            }
+            _ => problem,
+        }
+    })
 }
 
 /// An unnamed file leaves nothing behind. The kernel checks permissions before it asks whether the file system has such files.

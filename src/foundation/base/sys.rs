@@ -388,6 +388,19 @@ pub fn notify_systemd(state: &str) {
     }
 }
 
+/// What lets the server write to a directory after this error, as the start of a sentence.
+///
+/// The sandbox of a systemd unit shows every directory that the unit does not name as read-only. systemd sets INVOCATION_ID.
+pub fn write_access_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::ReadOnlyFilesystem if std::env::var_os("INVOCATION_ID").is_some() => {
+            "Add the directory to ReadWritePaths of the systemd unit (systemctl edit)"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => "Mount the directory for writing",
+        _ => "Give the server's user write access",
+    }
+}
+
 /// Names the calling thread for `top -H` (at most fifteen bytes).
 pub fn name_thread(name: &str) {
     let mut bytes = [0u8; 16];

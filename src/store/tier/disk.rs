@@ -105,7 +105,8 @@ impl Disk {
         }
         let path = directory.display();
         let file = create_unnamed(directory).map_err(|error| {
-            format!("Can't create a file in '{path}': {error}. Give the server's user write access, or change 'tier-dir'.")
+            let advice = sys::write_access_advice(&error);
+            format!("Can't create a file in '{path}': {error}. {advice}, or change 'tier-dir'.")
         })?;
         Ok((sys::file_system(&file) == FileSystem::Memory).then(|| {
             format!("'{path}' is a file system in memory, so the tier takes all of 'tier-max-size' from RAM. Set 'tier-dir' to a directory on an SSD.")

@@ -65,6 +65,23 @@ def test_startup_refuses_an_unwritable_data_directory(read_only, port, options):
     assert f"'{read_only}' is not writable: Permission denied" in done.stderr
 
 
+@pytest.mark.root
+@pytest.mark.parametrize("options", [
+    "--dir read-only",
+    "--dir read-only --save '' --appendonly yes",
+    "--dir read-only --save '' --cluster-enabled yes",
+    "--logfile read-only/log",
+    "--tier-dir read-only --maxmemory 100mb --tier-max-size 1gb",
+])
+@pytest.mark.parametrize("invocation, advice", [("INVOCATION_ID=1", "ReadWritePaths"), ("-u INVOCATION_ID", "Mount the directory")], ids=["systemd", "other"])
+def test_the_advice_for_a_read_only_mount_names_its_cause(scratch, read_only, port, options, invocation, advice):
+    script = f'mount -t tmpfs -o ro tmpfs read-only && exec env {invocation} "$0" --bind 127.0.0.1 --port {port} --shards 1 {options}'
+    done = subprocess.run([programs.require("unshare"), "--mount", "sh", "-c", script, support.default_slotwise()], cwd=scratch,
+                          stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=WAIT_SECONDS_MIN)
+    assert done.returncode == 1
+    assert advice in done.stdout + done.stderr
+
+
 @pytest.mark.parametrize("options, warns", [(["--save", ""], False), (["--stop-writes-on-bgsave-error", "no"], True)])
 def test_a_cache_starts_in_an_unwritable_directory(servers, read_only, options, warns):
     server = servers.slotwise("--dir", str(read_only), *options)
