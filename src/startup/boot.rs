@@ -67,6 +67,7 @@ Examples:
 
 Environment:
        SLOTWISE_PASSWORD (sets requirepass and masterauth, and overrides the file and the options)
+       SLOTWISE_SECOND_PASSWORD (is accepted too, while the password is being changed)
 ";
 
 /// Runs the program; the value is its exit status.

@@ -9,8 +9,8 @@ use slotwise_cluster::address::IpText;
 use slotwise_control::{ConfigFile, ConfigSources, TakeLine, configured_users};
 use slotwise_foundation::base::collate;
 use slotwise_foundation::config::{
-    CommandLine, Loaded, Origin, PASSWORD_VARIABLE, REDIS_ARGS_VARIABLE, password_options,
-    redis_args_options,
+    CommandLine, Loaded, Origin, PASSWORD_VARIABLE, REDIS_ARGS_VARIABLE, SECOND_PASSWORD_VARIABLE,
+    default_user_line, password_options, redis_args_options,
 };
 use slotwise_shard::acl::Users;
 
@@ -61,6 +61,12 @@ pub(super) fn read_config(
             "cluster-lossless" => format!("Can't use 'cluster-lossless yes': {reason}"),
             _ => format!("Can't use '{name}': {reason}"),
         })?;
+    if variable(SECOND_PASSWORD_VARIABLE).is_some() && has_own_default_user(&loaded) {
+        return Err(format!(
+            "{SECOND_PASSWORD_VARIABLE} defines the default user, so it cannot be combined with an ACL file or a 'user default' line. \
+             Unset the variable, and give that user both passwords there."
+        ));
+    }
     if !collate::is_known(&loaded.config.locale_collate) {
         loaded.warnings.push(
             "The locale that LC_ALL, LC_COLLATE or LANG names is not installed, so SORT ALPHA compares bytes. Install it, or set 'locale-collate'.".to_owned(),
@@ -72,6 +78,12 @@ pub(super) fn read_config(
             .push(format!("Ignoring 'cluster-announce-ip': {reason}."));
     }
     Ok((loaded, sources))
+}
+
+/// Whether the default user has, or could have, a definition apart from that of the second password's variable.
+fn has_own_default_user(loaded: &Loaded) -> bool {
+    let names = loaded.acl.users.iter().filter_map(|line| line.first());
+    loaded.config.aclfile.is_some() || names.filter(|name| *name == b"default").count() > 1
 }
 
 /// The sources that follow a server's file. A later one takes precedence.
@@ -92,6 +104,13 @@ fn server_overrides(line: &CommandLine) -> Result<Vec<(Origin<'static>, Vec<u8>)
         overrides.push((Origin::Variable(REDIS_ARGS_VARIABLE), options));
     }
     overrides.extend(password_override(&["requirepass", "masterauth"]));
+    if let Some(second) = variable(SECOND_PASSWORD_VARIABLE) {
+        let first = variable(PASSWORD_VARIABLE).ok_or_else(|| {
+            format!("{SECOND_PASSWORD_VARIABLE} is set, but {PASSWORD_VARIABLE} is not. Set both, or only {PASSWORD_VARIABLE}.")
+        })?;
+        let line = default_user_line(&[&first, &second]);
+        overrides.push((Origin::Variable(SECOND_PASSWORD_VARIABLE), line));
+    }
     Ok(overrides)
 }
 

@@ -1,12 +1,15 @@
 //! The environment variables that stand for options. The caller reads the variables, and loads the options after the command line.
 
-use crate::base::words;
+use crate::base::{password, words};
 
 use super::command_line::CommandLine;
 use super::file::is_acl_keyword;
 
 /// The password of a server or Sentinel, and the one that it gives to its peers.
 pub const PASSWORD_VARIABLE: &str = "SLOTWISE_PASSWORD";
+
+/// A further password of the default user, which lets servers with the old and the new password work together during a change.
+pub const SECOND_PASSWORD_VARIABLE: &str = "SLOTWISE_SECOND_PASSWORD";
 
 /// More options for a server in the container image, as in the Redis Stack images.
 pub const REDIS_ARGS_VARIABLE: &str = "REDIS_ARGS";
@@ -20,6 +23,18 @@ pub fn password_options(directives: &[&str], password: &[u8]) -> Vec<u8> {
         lines.push(b'\n');
     }
     lines
+}
+
+/// The line that defines the default user as `requirepass` does, but with all of `passwords`.
+///
+/// It holds their hashes, so that an error which quotes the line reveals no password.
+pub fn default_user_line(passwords: &[&[u8]]) -> Vec<u8> {
+    let mut line = b"user default on ~* &* +@all".to_vec();
+    for given in passwords {
+        line.extend(b" #");
+        line.extend(password::hash(given));
+    }
+    line
 }
 
 /// The options in the `value` of `REDIS_ARGS` that the command line lacks, one a line.

@@ -51,7 +51,8 @@ pub use directive::{
     Change, Directive, FileDirective, Role, accepted, all, find, honoured, is_sensitive, refused,
 };
 pub use environment::{
-    PASSWORD_VARIABLE, REDIS_ARGS_VARIABLE, password_options, redis_args_options,
+    PASSWORD_VARIABLE, REDIS_ARGS_VARIABLE, SECOND_PASSWORD_VARIABLE, default_user_line,
+    password_options, redis_args_options,
 };
 pub use fields::{
     AUTO_MAXMEMORY_PERCENT, ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics,

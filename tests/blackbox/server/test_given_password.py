@@ -166,3 +166,28 @@ def test_the_variable_can_be_set_and_changed_after_the_file_was_rewritten(server
         if expected:
             peer_password = f"sentinel auth-pass mine {expected}" if kind == "sentinel" else f'masterauth "{expected}"'
             assert peer_password in config_file(server).read_text().splitlines()
+
+
+def test_a_second_password_is_accepted_while_it_is_set_and_never_saved(servers):
+    server = configured(servers, ADMIN, password="first")
+    server.env["SLOTWISE_SECOND_PASSWORD"] = "second one"
+    start_as_admin(server)
+    assert accepted(server, "first", "second one", "third") == ["first", "second one"]
+    assert run(server, "CONFIG GET masterauth") == [b"masterauth", b"first"]
+    assert run(server, "CONFIG REWRITE") == b"OK"
+
+    server.env = {"SLOTWISE_PASSWORD": "second one", "SLOTWISE_SECOND_PASSWORD": ""}
+    assert accepted(start_as_admin(server), "first", "second one") == ["second one"]
+
+
+@pytest.mark.parametrize("lines, password, advice", [
+    ("", None, "Set both"),
+    ("aclfile users.acl\n", "hunter2", "give that user both passwords there"),
+    ("user default on >hunter2 +@all\n", "hunter2", "give that user both passwords there"),
+])
+def test_a_second_password_that_cannot_apply_stops_startup(servers, lines, password, advice):
+    server = configured(servers, lines, files={"users.acl": ADMIN}, password=password)
+    server.env["SLOTWISE_SECOND_PASSWORD"] = "hunter3"
+    checked = check_config(server)
+    assert checked.returncode == 1
+    assert advice in checked.stderr and "hunter" not in checked.stderr
