@@ -12,6 +12,7 @@
 //! - `details.rs`: replies of such commands for the dashboard
 //! - `cluster.rs`: the cluster view
 //! - `group.rs`: the view of a standalone group
+//! - `probes.rs`: the health checks of Kubernetes and load balancers
 //! - `problems.rs`: the status banner: what is wrong, and the remedy
 //! - `incident.rs`: the cluster nodes or group members that are at fault
 //! - `runbook.rs`: the section of the manual that the banner links to
@@ -24,6 +25,7 @@ mod exposure;
 mod group;
 mod history;
 mod incident;
+mod probes;
 mod problems;
 mod reading;
 mod runbook;

@@ -24,7 +24,6 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio_openssl::SslStream;
 
-use slotwise_cluster::standalone::GroupView;
 use slotwise_dispatch::table::commands;
 use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::clock::Moment;
@@ -35,8 +34,7 @@ use slotwise_shard::ServerState;
 use slotwise_shard::observe::info::{Facts, Section, every_section, render};
 use slotwise_shard::observe::latencies::Durations;
 use slotwise_shard::observe::metrics::{self, Beside, Form};
-use slotwise_shard::observe::{GroupState, Histogram, LosslessInfo, MemoryFacts, Shown};
-use slotwise_shard::replication::report::LinkState;
+use slotwise_shard::observe::{Histogram, LosslessInfo, MemoryFacts, Shown};
 
 use super::cluster::{self, Permitted};
 use super::details;
@@ -44,6 +42,7 @@ use super::door::{self, Credentials, Door, Refused};
 use super::exposure;
 use super::group;
 use super::history::History;
+use super::probes;
 use super::problems;
 use super::reading::Reading;
 use super::runbook;
@@ -473,11 +472,11 @@ impl Site {
             return plain(StatusCode::METHOD_NOT_ALLOWED, "Only GET is supported.\n");
         }
         let path = request.uri().path();
-        match path {
-            "/health" => return plain(StatusCode::OK, "ok\n"),
-            "/ready" => return self.ready(),
-            "/primary" => return self.primary(),
-            _ => {}
+        let query = request.uri().query().unwrap_or_default();
+        match probes::answer(&self.server, path, query) {
+            Some(Ok(text)) => return plain(StatusCode::OK, text),
+            Some(Err(reason)) => return plain(StatusCode::SERVICE_UNAVAILABLE, reason),
+            None => {}
         }
         let Ok(shown) = tokio::time::timeout(HEAD_TIMEOUT, self.started()).await else {
             return turned_away(Refused::Silence);
@@ -487,7 +486,7 @@ impl Site {
             return plain(
                 StatusCode::FORBIDDEN,
                 "This server requires TLS (port 0): use https. Plain HTTP is allowed only from this machine, and for \
-                 /health, /ready and /primary.\n",
+                 /health, /ready, /primary and /replica.\n",
             );
         }
         if !is_meant(&request, peer) {
@@ -551,7 +550,7 @@ impl Site {
             },
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "Not found. Try /, /metrics, /health, /ready or /primary.\n",
+                "Not found. Try /, /metrics, /health, /ready, /primary or /replica.\n",
             ),
         }
     }
@@ -563,54 +562,6 @@ impl Site {
                 Some(shown) => return shown,
                 None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
-        }
-    }
-
-    /// Whether a load balancer may send clients here.
-    fn ready(&self) -> Reply {
-        let no = |why: &'static str| plain(StatusCode::SERVICE_UNAVAILABLE, why);
-        let loading = &self.server.persistence.loading;
-        if loading.blocks_data() {
-            return no("The data set is loading.\n");
-        }
-        let Some(shown) = self.server.window.look() else {
-            return no("The server is starting.\n");
-        };
-        if let Some(why) = shown
-            .group
-            .as_ref()
-            .and_then(|view| why_unready(view, &shown))
-        {
-            return no(why);
-        }
-        let replication = shown.replication.as_ref();
-        let link = replication.and_then(|report| report.link.as_ref());
-        if link.is_some_and(|link| link.state != LinkState::Connected) {
-            return no("This replica has no link to its primary.\n");
-        }
-        if shown.cluster_is_up == Some(false) {
-            return no("The cluster is down.\n");
-        }
-        plain(StatusCode::OK, "ready\n")
-    }
-
-    /// Whether a load balancer may send writes here. In a group, this is true on at most one member at a time.
-    fn primary(&self) -> Reply {
-        let server = &self.server;
-        let is_primary = match server.window.look() {
-            Some(shown) if shown.config.is_group() => server.group.is_serving(),
-            Some(shown) => shown
-                .replication
-                .as_ref()
-                .is_some_and(|it| it.link.is_none()),
-            None => false,
-        };
-        match is_primary {
-            true => self.ready(),
-            false => plain(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "This server is not the primary.\n",
-            ),
         }
     }
 
@@ -717,18 +668,6 @@ impl Site {
         let mut reply = whole(StatusCode::OK, "text/event-stream", Bytes::new());
         *reply.body_mut() = Content::Live(live);
         reply
-    }
-}
-
-/// Why a member of a group is not ready. A rolling update waits for this probe, so a ready replica must be able to take over.
-/// The probe needs no password, so the text names no member.
-fn why_unready(view: &GroupView, shown: &Shown) -> Option<&'static str> {
-    let lossless = LosslessInfo::parse(shown.cluster_info.as_deref().unwrap_or_default());
-    match GroupState::of(view) {
-        GroupState::Forming => Some("The group has not formed yet. INFO group has the reason.\n"),
-        GroupState::Down => Some("The group has no working primary that this member can reach.\n"),
-        GroupState::Ok if lossless.count("in_sync") == Some(1) => None,
-        GroupState::Ok => Some("This member is not in sync with its group.\n"),
     }
 }
 
