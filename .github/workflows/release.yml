@@ -1,5 +1,5 @@
 # Tests the project and builds the Debian package, the tarball and the image, natively on x86-64 and on arm64, with
-# profile-guided optimization.
+# profile-guided optimization. It then runs the Helm chart with that image in a Kubernetes cluster.
 # For a tag such as v1.2.3, it attaches them and the Helm chart to a draft release.
 name: Release
 
@@ -96,9 +96,55 @@ jobs:
           name: release-${{ matrix.architecture }}
           path: dist
 
+  kubernetes:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      KUBECONFIG: ${{ github.workspace }}/target/kubeconfig
+      SLOTWISE_IMAGE: slotwise:candidate
+    steps:
+      - uses: actions/checkout@v4
+      - run: tools/install-test-deps.sh --python
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.2.0
+      - uses: helm/kind-action@v1
+        with:
+          cluster_name: kind
+          kubeconfig: ${{ env.KUBECONFIG }}
+      - uses: actions/download-artifact@v4
+        with:
+          name: release-amd64
+          path: dist
+      - name: Load the image
+        run: |
+          docker load --input dist/slotwise-image.tar.gz
+          docker tag slotwise:latest "$SLOTWISE_IMAGE"
+          kind load docker-image "$SLOTWISE_IMAGE"
+      - name: Load the image and the chart of the previous release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          tag=$(gh release list --exclude-drafts --exclude-pre-releases --limit 1 --json tagName --jq '.[].tagName')
+          if [ -z "$tag" ]; then
+            echo "::warning::No release is published, so the scenario upgrades from the current chart."
+            exit
+          fi
+          gh release download "$tag" --pattern slotwise-image.tar.gz --pattern '*.tgz' --dir previous
+          docker load --input previous/slotwise-image.tar.gz
+          docker tag slotwise:latest slotwise:previous
+          kind load docker-image slotwise:previous
+          {
+            echo "SLOTWISE_PREVIOUS_IMAGE=slotwise:previous"
+            echo "SLOTWISE_PREVIOUS_CHART=$PWD/previous/slotwise-${tag#v}.tgz"
+          } >>"$GITHUB_ENV"
+      - name: Run the operator's scenario
+        run: target/venv/bin/pytest -n 3 -rA tests/kubernetes
+
   release:
     if: github.ref_type == 'tag'
-    needs: [test, build]
+    needs: [test, build, kubernetes]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
