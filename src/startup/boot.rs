@@ -160,10 +160,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     }
     sys::ask_about_scheduling();
     logging::start(config.loglevel, config.logfile.as_deref()).map_err(|error| {
-        format!(
-            "Can't open the log file '{}': {error}",
-            config.logfile.as_deref().unwrap_or(Path::new("")).display()
-        )
+        writable::log_file_problem(config.logfile.as_deref().unwrap_or(Path::new("")), &error)
     })?;
     logging::configure(&config);
     if config.syslog_enabled

@@ -61,9 +61,9 @@ pub(super) fn read_config(
             "cluster-lossless" => format!("Can't use 'cluster-lossless yes': {reason}"),
             _ => format!("Can't use '{name}': {reason}"),
         })?;
-    if variable(SECOND_PASSWORD_VARIABLE).is_some() && has_own_default_user(&loaded) {
+    if variable(SECOND_PASSWORD_VARIABLE).is_some() && loaded.config.aclfile.is_some() {
         return Err(format!(
-            "{SECOND_PASSWORD_VARIABLE} defines the default user, so it cannot be combined with an ACL file or a 'user default' line. \
+            "{SECOND_PASSWORD_VARIABLE} defines the default user, so it cannot be combined with an ACL file. \
              Unset the variable, and give that user both passwords there."
         ));
     }
@@ -78,12 +78,6 @@ pub(super) fn read_config(
             .push(format!("Ignoring 'cluster-announce-ip': {reason}."));
     }
     Ok((loaded, sources))
-}
-
-/// Whether the default user has, or could have, a definition apart from that of the second password's variable.
-fn has_own_default_user(loaded: &Loaded) -> bool {
-    let names = loaded.acl.users.iter().filter_map(|line| line.first());
-    loaded.config.aclfile.is_some() || names.filter(|name| *name == b"default").count() > 1
 }
 
 /// The sources that follow a server's file. A later one takes precedence.

@@ -1,7 +1,7 @@
 //! The way into Sentinel mode: `slotwise FILE --sentinel`, or the program under the name `redis-sentinel` or
 //! `slotwise-sentinel`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -22,6 +22,7 @@ use super::boot::{
     crash_reports, enter_directory, pid_file, random_id, report_faults, supervision, tls_context,
 };
 use super::read_config::{initial_users, password_override, read_file, variable};
+use super::writable;
 
 /// What a Sentinel does otherwise than a server where nothing is said: others must reach it.
 const DEFAULTS: &[u8] = b"port 26379\nprotected-mode private\n";
@@ -196,8 +197,9 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     if config.daemonize && supervised == Supervised::No {
         sys::daemonize().map_err(|error| format!("Can't daemonize: {error}"))?;
     }
-    logging::start(config.loglevel, config.logfile.as_deref())
-        .map_err(|error| format!("Can't open the log file: {error}"))?;
+    logging::start(config.loglevel, config.logfile.as_deref()).map_err(|error| {
+        writable::log_file_problem(config.logfile.as_deref().unwrap_or(Path::new("")), &error)
+    })?;
     logging::configure(&config);
     logging::set_sentinel();
     if config.syslog_enabled

@@ -60,16 +60,19 @@ pub(super) fn check_log_file(path: &Path) -> Result<(), String> {
         }
         opened => opened.map(drop),
     };
-    checked.map_err(|error| {
-        let problem = format!("Can't open the log file '{}': {error}", path.display());
-        match error.kind() {
-            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                let advice = write_access_advice(&error);
-                format!("{problem}. {advice}, or change 'logfile'.")
-            }
-            _ => problem,
+    checked.map_err(|error| log_file_problem(path, &error))
+}
+
+/// Why the log file cannot be opened, and what to do about it.
+pub(super) fn log_file_problem(path: &Path, error: &io::Error) -> String {
+    let problem = format!("Can't open the log file '{}': {error}", path.display());
+    match error.kind() {
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+            let advice = write_access_advice(error);
+            format!("{problem}. {advice}, or change 'logfile'.")
         }
-    })
+        _ => problem,
+    }
 }
 
 /// An unnamed file leaves nothing behind. The kernel checks permissions before it asks whether the file system has such files.

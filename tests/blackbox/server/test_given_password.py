@@ -183,7 +183,7 @@ def test_a_second_password_is_accepted_while_it_is_set_and_never_saved(servers):
 @pytest.mark.parametrize("lines, password, advice", [
     ("", None, "Set both"),
     ("aclfile users.acl\n", "hunter2", "give that user both passwords there"),
-    ("user default on >hunter2 +@all\n", "hunter2", "give that user both passwords there"),
+    ("user default on >hunter2 +@all\n", "hunter2", "Duplicate user"),
 ])
 def test_a_second_password_that_cannot_apply_stops_startup(servers, lines, password, advice):
     server = configured(servers, lines, files={"users.acl": ADMIN}, password=password)
