@@ -36,6 +36,7 @@ class Release:
         setting("KUBECONFIG")  # the user's default cluster is never used by accident
         self.mode = mode
         self.namespace = f"slotwise-test-{mode}-{secrets.token_hex(3)}"
+        self.password = None
         self.pods = [f"{NAME}-{number}" for number in range(POD_COUNTS[mode])]
         self.values = {"mode": mode, "shards": 2, "resources": {"requests": {"cpu": "20m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
                        "backup": {"enabled": True, "schedule": "0 0 29 2 *", "resources": {"requests": {"cpu": "20m"}}},
@@ -86,8 +87,8 @@ class Release:
         wait_for(lambda: self.run("helm", "test", NAME).returncode == 0, "helm test to pass")
 
     def cli(self, pod, *words):
-        """What redis-cli prints in a server's pod, with the password that the pod has started with."""
-        return self.run("kubectl", "exec", pod, "--container", NAME, "--", "redis-cli", *words).stdout.strip()
+        """What redis-cli prints in a server's pod."""
+        return self.run("kubectl", "exec", pod, "--container", NAME, "--", "redis-cli", "--pass", self.password, *words).stdout.strip()
 
     def primary(self):
         return wait_for(lambda: next((pod for pod in self.pods if self.cli(pod, "role").startswith("master")), None), "a primary")
@@ -128,7 +129,7 @@ class Release:
 class Application:
     """A pod that writes numbered keys through every route to a release, and remembers which writes were acknowledged."""
 
-    def __init__(self, release, password):
+    def __init__(self, release):
         self.release = release
         self.routes = ROUTES[release.mode]
         container = {
@@ -143,7 +144,7 @@ class Application:
         release.kubectl("create", "--filename", "-", text=json.dumps(pod))
         release.kubectl("wait", "pod/application", "--for", "condition=Ready", "--timeout", "5m")
         self.shell("cat >/state/application.sh; touch /state/acknowledged", Path(__file__).with_name("application.sh").read_text())
-        self.use_password(password)
+        self.use_password(release.password)
 
     def shell(self, script, text=""):
         return self.release.kubectl("exec", "application", "--stdin", "--", "sh", "-c", script, text=text)

@@ -30,6 +30,7 @@ def step(application, title):
 def install_previous_release(release):
     release.kubectl("create", "secret", "generic", "credentials", f"--from-literal=password={OLD_PASSWORD}")
     release.values["auth"] = {"existingSecret": "credentials"}
+    release.password = OLD_PASSWORD
     previous = {"chart": "SLOTWISE_PREVIOUS_CHART", "image": "SLOTWISE_PREVIOUS_IMAGE"}
     release.deploy("install", **{argument: os.environ[name] for argument, name in previous.items() if os.environ.get(name)})
 
@@ -81,18 +82,20 @@ def rotate_password(release, application):
         application.use_password(NEW_PASSWORD)
         release.values["auth"] |= {"passwordKey": "new", "secondPasswordKey": "password"}
         release.deploy("upgrade")
-        del release.values["auth"]["secondPasswordKey"]
+        store_password(release, "password")
+        release.values["auth"] = {"existingSecret": "credentials"}
         release.deploy("upgrade")
+    release.password = NEW_PASSWORD
     for pod in release.pods:
-        assert release.cli(pod, "auth", OLD_PASSWORD).startswith(("WRONGPASS", "NOAUTH"))
+        assert release.cli(pod, "auth", OLD_PASSWORD).startswith("WRONGPASS")
 
 
 def restore_backup(release, application, directory):
     application.stop()
     release.back_up()
     for pod in release.pods:
-        release.cli(pod, "-a", NEW_PASSWORD, "flushall")  # the replicas refuse
-    assert release.cli(release.primary(), "-a", NEW_PASSWORD, "dbsize") == "0"
+        release.cli(pod, "flushall")  # the replicas refuse
+    assert release.cli(release.primary(), "dbsize") == "0"
     headings = {"single": ["Restore a single server"], "group": ["Restore a group"], "cluster": ["Shell functions for a cluster", "Restore a cluster"]}
     release.follow(directory, ["Prepare the restore", *headings[release.mode], "Finish the restore"], backup="'/backups/slotwise-*'")
     release.wait_until_healthy()
@@ -103,7 +106,7 @@ def restore_backup(release, application, directory):
 def test_a_release_keeps_every_write_through_its_life(mode, tmp_path):
     with Release(mode) as release:
         install_previous_release(release)
-        application = Application(release, OLD_PASSWORD)
+        application = Application(release)
         application.start()
         with step(application, "upgrade"):
             upgrade(release)
@@ -121,19 +124,20 @@ def test_a_release_keeps_every_write_through_its_life(mode, tmp_path):
 def test_a_new_release_has_a_generated_password(mode):
     with Release(mode) as release:
         release.deploy("install")
-        password = base64.b64decode(release.get("secret", NAME)["data"]["password"]).decode()
-        application = Application(release, password)
+        release.password = base64.b64decode(release.get("secret", NAME)["data"]["password"]).decode()
+        application = Application(release)
         assert application.shell(f"redis-cli -h {NAME} ping").startswith("NOAUTH")
         application.start()
         with step(application, "upgrade without a change"):
             release.deploy("upgrade")
 
 
-def test_a_rollback_repairs_a_broken_single_server():
+def test_a_rollback_repairs_a_broken_single_server(tmp_path):
     with Release("single") as release:
         install_previous_release(release)
-        application = Application(release, OLD_PASSWORD)
+        application = Application(release)
         application.start()
+        release.follow(tmp_path, ["Let a rollback repair a single server"])
         upgrade(release)
         with step(application, "rollback"):
             running = release.addresses()
