@@ -51,9 +51,9 @@ class Release:
 
     def __exit__(self, failure, *_):
         if failure:
-            print(self.run("kubectl", "get", "pods,events", "--output", "wide").stdout)
-            for pod in self.pods:
-                print(f"The log of {pod}:", self.run("kubectl", "logs", pod, "--container", NAME, "--tail", "60").stdout, sep="\n")
+            print(self.run("kubectl", "get", "pods", "--output", "wide").stdout, self.run("kubectl", "events", "--types", "Warning").stdout)
+            for pod in [*self.pods, f"{NAME}-test"]:
+                print(f"The log of {pod}:", self.run("kubectl", "logs", pod, "--tail", "100").stdout, sep="\n")
         self.kubectl("delete", "namespace", self.namespace, "--wait=false")
 
     def run(self, program, *arguments, text=""):
