@@ -45,7 +45,7 @@ def upgrade(release):
 
 def kill_primary(release):
     primary = release.primary()
-    release.cli(primary, "debug", "segfault")  # process 1 of a container ignores SIGKILL from inside
+    release.cli(primary, "debug", "panic")  # process 1 of a container ignores SIGKILL from inside
     release.replace_pods([primary])
     release.wait_until_healthy()
 

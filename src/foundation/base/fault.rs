@@ -149,6 +149,11 @@ extern "C" fn on_fault(signal: i32, info: *mut libc::siginfo_t, _: *mut libc::c_
             unsafe { libc::nanosleep(&raw const pause, std::ptr::null_mut()) };
         }
     }
+    // Process 1 of a container ignores the signal that follows, and would go on running.
+    if std::process::id() == 1 {
+        // SAFETY: _exit is allowed in a signal handler.
+        unsafe { libc::_exit(128 + signal) };
+    }
     // SAFETY: raise is allowed in a signal handler; the default action is in force again (SA_RESETHAND).
     unsafe { libc::raise(signal) };
 }

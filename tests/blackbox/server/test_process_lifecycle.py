@@ -9,6 +9,7 @@ import subprocess
 import time
 from pathlib import Path
 
+import programs
 import pytest
 import support
 from process_kit import MEGABYTE, answers, connect, exchange, run_to_end, terminate, threads_of, wait_for_clients, wait_until_idle
@@ -75,6 +76,19 @@ def test_a_crash_by_signal_leaves_a_report_with_the_stack(servers, enabled):
         log = server.log_tail(1000)
         found = re.search(r"BUG REPORT START.*by signal 11 \(SIGSEGV\).*Stack:.*fault.*BUG REPORT END", log, re.DOTALL)
         assert bool(found) == (enabled == "yes"), log[-2000:]
+
+
+@pytest.mark.root
+@pytest.mark.shards(1)
+def test_a_crash_by_signal_ends_process_1_of_a_container(servers):
+    server = servers.slotwise("--enable-debug-command", "yes")
+    server.command[:0] = [programs.require("unshare"), "--pid", "--fork", "--kill-child", "--mount-proc"]
+    server.may_crash = True
+    with server, server.client() as client:
+        client.send("DEBUG", "SEGFAULT")
+        wait_until(lambda: not server.alive(), 30, "the end")
+        assert server.process.returncode == 128 + signal.SIGSEGV
+        assert "BUG REPORT END" in server.log_tail(1000)
 
 
 @pytest.mark.parametrize(("option", "text"), [("--version", b"Slotwise"), ("-v", b"Slotwise"), ("--help", b"Usage: slotwise"), ("-h", b"Usage: slotwise")])
