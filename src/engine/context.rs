@@ -34,6 +34,7 @@ use crate::messages::{Mail, deregister};
 use crate::output::commit_gates::CommitGates;
 use crate::output::journal_gates::JournalGates;
 use crate::output::round::Round;
+use crate::replication::write_meter::WriteMeter;
 use crate::request::pause::Pause;
 use crate::transaction::pending::AllShardsTask;
 use crate::transaction::script::Scripting;
@@ -65,6 +66,7 @@ pub(crate) struct Context {
     pub monitor_queue: MonitorQueue,
     pub role: Role,
     pub restrictions: Restrictions,
+    pub write_meter: WriteMeter,
     pub pause: Pause,
     pub slots: Slots,
     /// The state of this server's standalone group.
@@ -128,6 +130,7 @@ impl Context {
             monitor_queue: MonitorQueue::default(),
             role: Role::default(),
             restrictions: Restrictions::default(),
+            write_meter: WriteMeter::new(None),
             pause: Pause::default(),
             slots: Slots::default(),
             member: Default::default(),

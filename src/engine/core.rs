@@ -186,6 +186,7 @@ impl Core {
         self.log_changes();
         self.send_messages();
         self.send_replies();
+        self.clients.settle_write_meter(&mut self.cx);
     }
 
     /// Takes what has come: messages, input of clients, and requests of other cores.

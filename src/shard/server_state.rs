@@ -123,12 +123,16 @@ impl ServerState {
     /// Whether these buffers have taken nearly all of the memory that the rest of the server leaves free, so that the kernel is about
     /// to end the process.
     pub fn is_filled_by(&self, buffer_bytes: u64) -> bool {
+        let excess = (self.observatory.used_memory()).saturating_sub(Self::usable_memory());
+        (1..=buffer_bytes).contains(&excess)
+    }
+
+    /// The `used_memory` above which the kernel is about to end the process.
+    pub fn usable_memory() -> u64 {
         /// This fraction of the available memory is left for what `used_memory` does not count.
         const RESERVE_DIVISOR: u64 = 16;
         let available = process_bytes_max();
-        let usable = available - available / RESERVE_DIVISOR;
-        let excess = self.observatory.used_memory().saturating_sub(usable);
-        (1..=buffer_bytes).contains(&excess)
+        available - available / RESERVE_DIVISOR
     }
 
     /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.

@@ -48,6 +48,7 @@ impl Replication {
             && !cx.is_in_final_save
             && cx.pause_asked_for().0.max(cx.pause_in_force().0) <= steady_ms()
             && self.replicas.all_follow()
+            && !self.replicas.throttling.is_tight
             && self
                 .replicas
                 .have_replicas_reached(self.awaited_offset.min(self.stream.offset_of_changes()))
@@ -163,6 +164,11 @@ impl Parked {
             .iter_mut()
             .for_each(|it| it.send_more(status, stream));
         replicas.trim_backlog_to(status, self.backlog_size, stream);
+        if let Some(flows) = stream.flows_mut()
+            && replicas.full_sockets() == 0
+        {
+            flows.settle_received();
+        }
         if self.lossless.rule().is_some() {
             self.lossless.commit_acknowledged(links, stream, replicas);
             wake_committed(links);

@@ -204,6 +204,11 @@ impl Connections {
         }
     }
 
+    /// Whether another connection may give up its socket.
+    pub fn can_detach(&self) -> bool {
+        self.detached < DETACHED_MAX
+    }
+
     /// Empty buffers for reuse.
     pub fn spare_buffers(&mut self) -> &mut SpareBuffers {
         &mut self.spare_buffers
@@ -343,7 +348,7 @@ impl Clients {
             return self.shut_down(cx, connection);
         }
         let is_in_ring = connection.receiving || connection.output.is_sending();
-        if is_in_ring || state.is_detached() || self.connections.detached >= DETACHED_MAX {
+        if is_in_ring || state.is_detached() || !self.connections.can_detach() {
             return;
         }
         if !state.is_closed() {

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::net::{AwaitedGates, Connection, Hold};
+use crate::net::{Awaited, AwaitedGates, Connection, Hold};
+use slotwise_foundation::base::sys;
 use slotwise_foundation::config::BufferLimits;
 use slotwise_shard::mesh::message::ClientKind;
 
@@ -17,7 +18,7 @@ use crate::request::long_input::free_orphans;
 const INPUT_IDLE_MS: i64 = 2000;
 /// Time without progress after which a client is closed that has ended its side and does not read its replies.
 const FAREWELL_MS: i64 = 10_000;
-/// The time for which such a client waits for a majority in lossless mode, and at least for the AOF. Clients that have given up
+/// The time for which such a client waits for a majority in lossless mode, and at least for anything else. Clients that have given up
 /// must not fill `maxclients`.
 const ABANDONED_COMMIT_MS: i64 = 1000;
 /// Connections checked in one tick.
@@ -69,9 +70,7 @@ impl Clients {
             {
                 self.shut_down(cx, &mut connection);
             }
-            if has_given_up_on_disk(cx, &connection, idle, stalled_ms) {
-                self.detach(cx, &mut connection);
-            }
+            self.release_departed(cx, &mut connection, idle, stalled_ms);
             self.limit_output(cx, &mut connection);
             free_orphans(cx, &mut connection);
             if idle > INPUT_IDLE_MS {
@@ -80,6 +79,62 @@ impl Clients {
             self.memory.count_client(cx, &mut connection);
             count_referenced(cx, &mut connection);
             self.put_back(cx, connection);
+        }
+    }
+
+    /// Frees the share of `maxclients` of a client that sends no more, and whose request has waited too long for the server.
+    ///
+    /// A half-close looks like a disconnection, so the client gets more time to receive its replies while less than half of `maxclients`
+    /// is used. `stalled_ms` is the time for which the AOF has been stalled.
+    fn release_departed(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        idle_ms: i64,
+        stalled_ms: i64,
+    ) {
+        let state = connection.state;
+        if idle_ms <= ABANDONED_COMMIT_MS
+            || !connection.awaits_server()
+            || connection.client.primary
+            || connection.leaving.is_some()
+            || state.is_detached()
+        {
+            return;
+        }
+        if !(state.is_half_closed() || state.is_closed()) {
+            return self.notice_unread_end(cx, connection, idle_ms);
+        }
+        let gates = connection.awaited_gates;
+        let is_held = state.waits_for(Awaited::Pause)
+            || gates.has(AwaitedGates::DISK)
+            || gates.has(AwaitedGates::JOURNAL);
+        // Any other request may wait for the log of another core.
+        let held_ms = if is_held {
+            idle_ms
+        } else {
+            idle_ms.min(stalled_ms)
+        };
+        if !(held_ms > FAREWELL_MS || state.is_closed() || is_crowded(cx)) {
+            return;
+        }
+        let has_not_begun = state.waits_for(Awaited::Pause) && connection.batch.is_none();
+        if has_not_begun && !self.connections.can_detach() {
+            self.shut_down(cx, connection); // a throttle can last longer than any limit on detached connections
+        } else {
+            self.detach(cx, connection);
+        }
+    }
+
+    /// Looks for the end of a waiting connection that is not being read, because it has much input.
+    fn notice_unread_end(&mut self, cx: &mut Context, connection: &mut Connection, idle_ms: i64) {
+        if connection.receiving || !sys::has_peer_closed(connection.fd) {
+            return;
+        }
+        if sys::queued_bytes(connection.fd, libc::FIONREAD) == 0 {
+            connection.state.half_close();
+        } else if idle_ms > FAREWELL_MS && is_crowded(cx) {
+            self.shut_down(cx, connection); // the rest of its requests cannot be kept without the socket
         }
     }
 
@@ -118,31 +173,13 @@ impl Clients {
     }
 }
 
-/// Whether a client that sends no more has waited too long for the AOF. A half-close looks like a disconnection, so the client gets
-/// more time to receive its replies while less than half of `maxclients` is used.
-fn has_given_up_on_disk(
-    cx: &Context,
-    connection: &Connection,
-    idle_ms: i64,
-    stalled_ms: i64,
-) -> bool {
-    let has_ended = connection.state.is_half_closed() || connection.state.is_closed();
-    if !has_ended || connection.client.primary || !connection.awaits_server() {
-        return false;
-    }
-    let waited_ms = match connection.awaited_gates.has(AwaitedGates::DISK)
-        || connection.awaited_gates.has(AwaitedGates::JOURNAL)
-    {
-        true => idle_ms,
-        false => idle_ms.min(stalled_ms), // it may wait for the log of another core
-    };
-    let is_crowded = || {
-        let cores = cx.links.shard_cores().iter();
-        let clients: u64 = cores.map(|it| it.connections.load(Relaxed) as u64).sum();
-        2 * clients >= u64::from(cx.config.maxclients)
-    };
-    waited_ms > FAREWELL_MS
-        || waited_ms > ABANDONED_COMMIT_MS && (connection.state.is_closed() || is_crowded())
+/// Whether half of `maxclients` is in use.
+fn is_crowded(cx: &Context) -> bool {
+    let cores = cx.links.shard_cores().iter();
+    let clients: u64 = cores
+        .map(|core| core.connections.load(Relaxed) as u64)
+        .sum();
+    2 * clients >= u64::from(cx.config.maxclients)
 }
 
 /// The `client-output-buffer-limit` of a client.

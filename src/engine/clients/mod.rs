@@ -44,7 +44,6 @@ use crate::clients::migration::Departures;
 use crate::clients::outbox::Outbox;
 use crate::clients::publish_barrier::PublishBarrier;
 use crate::clients::subscriptions::Subscribers;
-use crate::replication::backpressure::ThrottleView;
 use crate::request::suspend::Suspended;
 
 /// See the module documentation.
@@ -58,5 +57,4 @@ pub(crate) struct Clients {
     pub outbox: Outbox,
     pub barrier: PublishBarrier,
     pub suspended: Suspended,
-    pub throttle_view: ThrottleView,
 }

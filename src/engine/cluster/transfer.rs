@@ -99,6 +99,7 @@ fn may_change_data(cx: &Context) -> bool {
         || cx.awaits_demotion
         || cx.restrictions.snapshot_memory_full
         || cx.restrictions.stream_backpressure
+        || cx.write_meter.is_exhausted()
         || cx.restrictions.trouble == Some(Trouble::Behind)
         || is_being_promoted(cx))
 }

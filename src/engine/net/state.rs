@@ -21,7 +21,7 @@ pub enum Awaited {
     Key(slotwise_shard::mesh::locks::Lock),
     /// The writes that wait for such a key.
     Writers,
-    /// The end of CLIENT PAUSE, a failover or snapshot backpressure.
+    /// The end of CLIENT PAUSE, a failover or snapshot backpressure, or its turn to write while replication throttles.
     Pause,
     /// The deletion of the documents of the search index with this ID.
     Purge(u64),

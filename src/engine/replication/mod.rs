@@ -4,8 +4,8 @@
 //! copy of the primary's; `cuts.rs` marks the offset of a copy for our replicas in our own stream; `handover.rs` passes a
 //! replica's connection to the control core.
 //! `member.rs` decides whether a member of a standalone group serves requests.
-//! `backpressure.rs` makes writers wait while the control core or a replica is behind with the stream.
-//! `relay.rs` sends it while that core sleeps.
+//! `backpressure.rs` makes writers wait while the control core is behind with the stream, and `write_meter.rs` while a replica is.
+//! `relay.rs` sends the stream while the control core sleeps.
 
 pub(crate) mod apply;
 pub(crate) mod backpressure;
@@ -15,3 +15,4 @@ pub(crate) mod handover;
 pub(crate) mod member;
 mod relay;
 pub(crate) mod role;
+pub(crate) mod write_meter;

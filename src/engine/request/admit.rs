@@ -158,8 +158,9 @@ impl Core {
             match checks::check(cx, &connection.client, command, args) {
                 // That write will be dropped, and the client still gets the replies before it.
                 Err(Obstacle::Paused) if connection.state.is_half_closed() => return None,
-                Err(Obstacle::Paused | Obstacle::Throttled) => {
-                    connection.waits_for_later_request = connection.batch.is_none();
+                Err(obstacle @ (Obstacle::Paused | Obstacle::Throttled)) => {
+                    connection.waits_for_later_request =
+                        matches!(obstacle, Obstacle::Paused) && connection.batch.is_none();
                     return Some(clients.suspended.defer(cx, connection, Awaited::Pause));
                 }
                 Err(Obstacle::Refused(_) | Obstacle::Redirected(_)) => continue,
@@ -371,6 +372,14 @@ impl Core {
                 .write_reply(connection, |reply| reply.simple("QUEUED"));
             return Some(Disposition::Next);
         }
+        if let Some(multi) = connection
+            .client
+            .multi
+            .as_ref()
+            .filter(|_| is_exec(command))
+        {
+            self.cx.write_meter.count_input(multi.input_bytes); // its commands may have been read long ago
+        }
         if connection.client.heavy
             && let Some(disposition) = self.decode_ahead(connection, command, args)
         {
@@ -444,7 +453,7 @@ pub(super) fn admits_all(
         .any(|name| cx.links.locks.waiters(name).is_some())
     };
     (client.is_plain() || client.primary)
-        && !(cx.has_restrictions() || memory.is_short())
+        && !(cx.has_restrictions() || memory.is_short() || cx.write_meter.is_on())
         && (client.primary || !(cx.has_backpressure() || flags.any(cx.restrictions.refused)))
         && map.is_none_or(|map| items.iter().all(|it| map.serves(it.slot)))
         && !(cx.links.locks.has_any() && items.iter().any(is_locked))

@@ -110,7 +110,7 @@ pub(super) fn is_throttled(
 }
 
 /// A Sentinel sends its hello and its PING on one connection. If the hello waited, the Sentinel would fail a healthy primary over.
-fn is_sentinel_hello(command: &Registered, args: &Args<'_>) -> bool {
+pub(super) fn is_sentinel_hello(command: &Registered, args: &Args<'_>) -> bool {
     command.publishes()
         && !command.spec.flags.has(Flags::SHARDED)
         && args.opt(1) == Some(HELLO_CHANNEL.as_bytes())

@@ -127,6 +127,11 @@ impl Core {
         for offset in [&mut connection.ordered_input, &mut connection.drained_input] {
             *offset = bytes.len().min(*offset).saturating_sub(cursor.bytes);
         }
+        self.cx.write_meter.count_input(cursor.bytes);
+        if self.cx.write_meter.is_due() {
+            let now_ms = self.cx.clock.steady_ms();
+            (self.cx.write_meter).end_pass(connection, cursor.requests, now_ms);
+        }
         self.exchange.add_credit();
         self.exchange.begun += cursor.weight;
         self.reading

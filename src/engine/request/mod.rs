@@ -11,6 +11,7 @@
 //! - `combined.rs`: asks other cores once for several requests
 //! - `admit.rs`: admits new requests; `checks.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
 //! - `backpressure.rs`: makes requests wait while too much memory is in flight; `reply_limit.rs` refuses replies that do not fit
+//! - `write_budget.rs`: makes writes wait for a replica
 //! - `dependent.rs`: finds the requests of a pipeline that wait together; `neighbors.rs` keeps workers from separating them
 //! - `removals.rs`: finds the writes that need the memory of an earlier removal
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
@@ -57,3 +58,4 @@ pub(crate) mod suspend;
 mod throttle;
 mod wide;
 pub(crate) mod window;
+mod write_budget;

@@ -70,7 +70,7 @@ impl Clients {
     }
 
     /// Whether a connection has requests that can take effect without passing the admission checks again.
-    fn has_running_requests(&self, connection: &Connection) -> bool {
+    pub fn has_running_requests(&self, connection: &Connection) -> bool {
         match self.suspended.begun.get(&connection.place.index) {
             Some(Continuation::Batch) => connection.client.primary,
             Some(Continuation::Insertion(_)) => true,

@@ -482,6 +482,7 @@ fn release_waiting_memory(cx: &mut Context, connection: &mut Connection, cursor:
     if cursor.long.is_some()
         && let Some(long) = cursor.long.take()
     {
+        cx.write_meter.count_input(long.argument_bytes());
         cx.free_texts(long.into_orphans());
     }
 }

@@ -162,7 +162,23 @@ impl Clients {
             .deferred
             .extract_if(.., |it| it.0 == reason)
             .next();
-        for place in found.into_iter().flat_map(|it| it.1) {
+        if let Some((_, places)) = found {
+            self.resume_deferred(cx, reason, places);
+        }
+    }
+
+    /// Resumes those requests that were deferred for this reason, and whose connections pass the test.
+    pub fn retry_some(&mut self, cx: &mut Context, reason: Awaited, test: impl Fn(&Place) -> bool) {
+        let mut deferred = self.suspended.deferred.iter_mut();
+        if let Some((_, places)) = deferred.find(|(awaited, _)| *awaited == reason) {
+            let chosen = places.extract_if(.., |place| test(place)).collect();
+            (self.suspended.deferred).retain(|(_, places)| !places.is_empty());
+            self.resume_deferred(cx, reason, chosen);
+        }
+    }
+
+    fn resume_deferred(&mut self, cx: &mut Context, reason: Awaited, places: Vec<Place>) {
+        for place in places {
             cx.counters()
                 .blocked
                 .subtract((reason == Awaited::Pause).into());

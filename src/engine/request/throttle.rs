@@ -1,7 +1,8 @@
 //! Lets backpressure and locked keys stop a pipeline ahead of admission: before a plan runs, and before each request.
 //!
 //! The conditions themselves are elsewhere. `backpressure.rs` limits the memory of requests and replies in flight, `admit.rs` knows when
-//! writes have to wait for replication, a snapshot, a slot migration, a pause or eviction, and `long_command.rs` knows the locks.
+//! writes have to wait for replication, a snapshot, a slot migration, a pause or eviction, `long_command.rs` knows the locks, and
+//! `write_budget.rs` makes writes wait for a replica.
 
 use crate::net::Connection;
 use slotwise_foundation::resp::request::Args;
@@ -61,9 +62,12 @@ pub(super) struct RequestThrottle {
     is_pipelined: bool,
     /// Whether such requests meet a reason for writes to wait that cannot change while they begin.
     holds_writes: bool,
-    /// The number of requests that have already been divided into ranges of dependent requests, and of related ones.
+    /// Whether writes have to ask for their bytes of the replication stream.
+    is_metered: bool,
+    /// The number of requests that have already been divided into ranges, for each of the three checks.
     searched_dependent: usize,
     searched_related: usize,
+    searched_metered: usize,
 }
 
 impl RequestThrottle {
@@ -74,8 +78,10 @@ impl RequestThrottle {
         RequestThrottle {
             is_pipelined,
             holds_writes: is_pipelined && core.cx.may_hold_writes(),
+            is_metered: core.cx.write_meter.is_on(),
             searched_dependent: 0,
             searched_related: 0,
+            searched_metered: 0,
         }
     }
 
@@ -96,11 +102,20 @@ impl RequestThrottle {
         {
             return Some(disposition);
         }
-        if !core.cx.has_backpressure() {
+        if !(core.cx.has_backpressure() | self.is_metered) {
             return None;
         }
-        let range = range_at(items, index, are_dependent, &mut self.searched_dependent)?;
-        hold(&mut core.cx, connection, all_args, range)
+        if core.cx.has_backpressure()
+            && let Some(range) = range_at(items, index, are_dependent, &mut self.searched_dependent)
+            && let Some(disposition) = hold(&mut core.cx, connection, all_args, range)
+        {
+            return Some(disposition);
+        }
+        if !self.is_metered {
+            return None;
+        }
+        let range = range_at(items, index, are_related, &mut self.searched_metered)?;
+        core.await_write_budget(connection, all_args, range)
     }
 
     #[cold]

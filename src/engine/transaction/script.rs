@@ -105,6 +105,11 @@ impl Scripting {
     }
 }
 
+/// The bytes of the effects that these shards have recorded, and not passed on yet.
+fn recorded_bytes(held: &Held) -> u64 {
+    held.iter().map(|shard| shard.effects.len() as u64).sum()
+}
+
 impl Core {
     /// Handles a request for a script that is in no batch: refuses it, runs it on the home shard, or adds it to a new batch.
     pub(crate) fn run_script_wide(
@@ -248,8 +253,14 @@ impl Core {
                 self.cx.depend_on_functions(shard, is_stateful);
             }
         }
+        let recorded_before = self.cx.write_meter.is_on().then(|| recorded_bytes(held));
         let outcome = found
             .and_then(|found| self.run_script_checked(client, held, command, args, &found, out));
+        if let (Some(before), Ok(true)) = (recorded_before, &outcome)
+            && let Some(budget) = self.cx.write_meter.scarce_budget()
+        {
+            budget.note_script(args.get(1), recorded_bytes(held).saturating_sub(before));
+        }
         match outcome {
             Ok(true) => {}
             Ok(false) => {

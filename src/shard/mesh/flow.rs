@@ -15,6 +15,8 @@ use std::sync::Arc;
 pub use super::sequencer::Stamps;
 use super::sequencer::{self, Assembly, Consumer, Producer, sequencer};
 use super::sync::{AtomicBool, AtomicUsize, Ordering};
+use super::write_budget::WriteBudget;
+use crate::replication::throttle::Room;
 use slotwise_foundation::base::allocator::Uncounted;
 use slotwise_foundation::structures::entry::class_size;
 use slotwise_store::effect::{BlockBuffer, Effects, Encoded, Segment, TransactionBody};
@@ -104,17 +106,6 @@ impl Assembly for Gathered {
     }
 }
 
-/// Whether writers wait for a replica. It counts the closings and openings, so a core also notices an opening that has already ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReplicaThrottle(usize);
-
-impl ReplicaThrottle {
-    /// Whether writers have to wait.
-    pub fn is_closed(self) -> bool {
-        self.0 % 2 == 1
-    }
-}
-
 /// Bytes that have been forwarded and not merged.
 struct Unmerged {
     by_shard: Box<[AtomicUsize]>,
@@ -122,8 +113,6 @@ struct Unmerged {
     /// The most for one shard. Only the consuming end changes it.
     limit: AtomicUsize,
     is_lost: AtomicBool,
-    /// A [`ReplicaThrottle`]. Only the consuming end changes it.
-    replica_throttle: AtomicUsize,
 }
 
 /// The producing end of one shard.
@@ -131,6 +120,7 @@ pub struct Flow {
     shard: usize,
     producer: Producer<Gathered>,
     unmerged: Arc<Unmerged>,
+    write_budget: Arc<WriteBudget>,
     /// Forwarded bytes that no charge covers yet.
     uncharged: usize,
     /// This shard has exceeded the limit.
@@ -146,6 +136,9 @@ pub struct Flow {
 pub struct FlowEnd {
     consumer: Consumer<Gathered>,
     unmerged: Arc<Unmerged>,
+    write_budget: Arc<WriteBudget>,
+    /// The charges that have been received, and are still pending in the write budget.
+    unsettled: u64,
     /// The length of all received segments, plus the initial value that the creator of the flows has set.
     pub received: i64,
 }
@@ -158,12 +151,13 @@ pub fn flows(shards: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd) {
         total: AtomicUsize::default(),
         limit: AtomicUsize::new(usize::MAX),
         is_lost: AtomicBool::default(),
-        replica_throttle: AtomicUsize::default(),
     });
+    let write_budget = Arc::new(WriteBudget::new(shards));
     let flow = |(shard, producer)| Flow {
         shard,
         producer,
         unmerged: unmerged.clone(),
+        write_budget: write_budget.clone(),
         uncharged: 0,
         is_lost: false,
         buffer: BlockBuffer::default(),
@@ -174,6 +168,8 @@ pub fn flows(shards: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd) {
     let end = FlowEnd {
         consumer,
         unmerged,
+        write_budget,
+        unsettled: 0,
         received: 0,
     };
     (flows, end)
@@ -198,10 +194,10 @@ impl Flow {
         self.unmerged.total.load(Ordering::Relaxed) > BACKPRESSURE_BYTES
     }
 
-    /// Whether new writes should wait for a replica.
+    /// The budget that makes new writes wait for a replica.
     #[inline]
-    pub fn replica_throttle(&self) -> ReplicaThrottle {
-        ReplicaThrottle(self.unmerged.replica_throttle.load(Ordering::Relaxed))
+    pub fn write_budget(&self) -> &Arc<WriteBudget> {
+        &self.write_budget
     }
 
     /// Called after `hand_on` in lossless mode. Reserves a stamp for new writes that could not be sent: those of an open unit, behind
@@ -276,6 +272,7 @@ impl Flow {
             &self.unmerged,
         );
         unmerged.total.fetch_add(bytes, Ordering::Relaxed);
+        self.write_budget.reserve(bytes as u64);
         let limit = unmerged.limit.load(Ordering::Relaxed);
         if unmerged.by_shard[shard].fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
             self.is_lost = true;
@@ -295,6 +292,7 @@ impl FlowEnd {
             for Charge { shard, bytes } in message.charges {
                 self.unmerged.by_shard[shard].fetch_sub(bytes, Ordering::Relaxed);
                 self.unmerged.total.fetch_sub(bytes, Ordering::Relaxed);
+                self.unsettled += bytes as u64;
             }
             let bytes = match &message.content {
                 Content::Item(Item::Segment(segment)) => segment.len(),
@@ -320,12 +318,23 @@ impl FlowEnd {
         }
     }
 
-    /// Makes new writes wait for a replica, or lets them continue.
-    pub fn set_replica_throttle(&self, is_closed: bool) {
-        let throttle = &self.unmerged.replica_throttle;
-        if ReplicaThrottle(throttle.load(Ordering::Relaxed)).is_closed() != is_closed {
-            throttle.fetch_add(1, Ordering::Relaxed);
+    /// Publishes the room that the replicas have left after all items that have been received.
+    pub fn set_room(&mut self, room: Room) {
+        self.write_budget.set_room(room);
+        self.settle_received();
+    }
+
+    /// Ends the claim of the received items on the write budget. The published room must include them, or they must have been sent.
+    pub fn settle_received(&mut self) {
+        if self.unsettled > 0 {
+            self.write_budget
+                .release(std::mem::take(&mut self.unsettled));
         }
+    }
+
+    /// Whether any write waits for a replica.
+    pub fn has_waiting_writes(&self) -> bool {
+        self.write_budget.has_waiting()
     }
 
     /// How far the items have been received.

@@ -4,6 +4,7 @@
 //! - `parking.rs`: where a shard is kept while no core works on it
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
+//! - `fair_queue.rs`: the order of the writes that wait for a replica
 //! - `flow.rs`: the effects of one shard on their way to the control core
 //! - `section.rs`: the requests of one connection within a fragment
 //! - `sequencer.rs`: puts them into one order
@@ -22,11 +23,13 @@
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 //! - `time.rs`: the time that the fragments of a split transaction share
 //! - `waiters.rs`: the hash slots of clients that are blocked across shards
+//! - `write_budget.rs`: the bytes that writers may still add to the replication stream
 //! - `frontier.rs`: the number up to which work is complete, when threads complete it in any order
 
 pub mod allowance;
 mod commits;
 pub mod control_message;
+mod fair_queue;
 pub mod flow;
 pub mod fragment;
 mod frontier;
@@ -47,6 +50,7 @@ mod sleep;
 pub mod sync;
 mod time;
 mod waiters;
+pub mod write_budget;
 
 pub use commits::{Commit, Commits};
 pub use fragment::{Envelope, Fragment};

@@ -1,16 +1,19 @@
-//! Decides when writers wait for one replica, so that the replica stays within its output buffer limit.
+//! Decides how much writers may still add to the stream, so that one replica stays within its output buffer limit.
 //!
-//! Writers wait while the replica has more unsent bytes than its *allowance*. The allowance depends on the replica's [`Phase`]:
+//! A replica may be behind by its *allowance*, and the rest of that is its [`Room`]. The allowance depends on the replica's [`Phase`]:
 //!
 //! | Phase | Allowance |
 //! |---|---|
-//! | It streams | Half of its lower output buffer limit. |
-//! | It streams, and began further behind | What it had then, less half of what it has taken since. Writers keep half of its speed. |
-//! | It takes a full sync | Grows toward the hard limit, ever more slowly. Writers slow down, but never stop for the whole sync. |
+//! | It streams | Half of its lowest limit. |
+//! | It rejoins its in-sync set | What it acknowledges within one lease, so that it comes close enough to be admitted. |
+//! | Either, and it is further behind | What it had then, less half of what it has taken since. Writers keep half of its speed. |
+//! | It takes a full sync | Grows toward its limit, ever more slowly. Writers slow down, but never stop for the whole sync. |
 
 /// The allowance of a streaming replica that has no output buffer limit. The default limits give the same.
 const ALLOWANCE_WITHOUT_LIMITS: u64 = 32 << 20;
-/// After this long, a full sync has used half of the room between the usual allowance and the hard limit.
+/// The allowance of a rejoining member that has had nothing to acknowledge lately.
+const REJOINING_ALLOWANCE_MIN: u64 = 64 << 10;
+/// After this long, a full sync has used half of the room between the usual allowance and its limit.
 const FULL_SYNC_HALF_TIME_MS: u64 = 10_000;
 /// An asynchronous replica that has taken no bytes for this long counts as stopped, and writers no longer wait for it.
 const STOPPED_AFTER_MS: i64 = 2000;
@@ -18,29 +21,78 @@ const STOPPED_AFTER_MS: i64 = 2000;
 const REPORTED_FOR_MS: i64 = 1000;
 
 /// The output buffer limits of replicas, in bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimits {
     /// A replica that is further behind is dropped at once.
     pub hard: Option<u64>,
-    /// A replica that stays further behind is dropped after a while.
+    /// A replica that stays further behind for `soft_seconds` is dropped.
     pub soft: Option<u64>,
+    /// See `soft`.
+    pub soft_seconds: u64,
 }
 
-impl OutputLimits {
+/// All that limits how far a replica may be behind.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// What the operator has configured.
+    pub output: OutputLimits,
+    /// The unsent bytes that would fill the memory of the process.
+    pub memory_bytes: u64,
+}
+
+impl Limits {
     /// The allowance of a streaming replica.
     fn usual_allowance(self) -> u64 {
-        let lower = self.hard.into_iter().chain(self.soft).min();
-        lower.map_or(ALLOWANCE_WITHOUT_LIMITS, |bytes| bytes / 2)
+        let lower = self.output.hard.into_iter().chain(self.output.soft).min();
+        let configured = lower.map_or(ALLOWANCE_WITHOUT_LIMITS, |bytes| bytes / 2);
+        configured.min(self.memory_bytes / 2)
     }
 
-    /// The allowance of a replica whose full sync has taken this long so far.
-    fn allowance_in_full_sync(self, elapsed_ms: u64) -> u64 {
-        let Some(hard) = self.hard else {
-            return u64::MAX;
+    /// The allowance of a replica whose full sync has taken this long since it had `initial_bytes` unsent.
+    fn allowance_in_full_sync(self, initial_bytes: u64, elapsed_ms: u64) -> u64 {
+        let configured = match (self.output.hard, self.output.soft) {
+            (Some(hard), Some(soft)) if self.output.soft_seconds == 0 => hard.min(soft),
+            (hard, soft) => hard.or(soft).unwrap_or(u64::MAX),
         };
-        let usual = self.usual_allowance();
+        // The clients need some of the free memory too.
+        let last = configured.min(self.memory_bytes / 4 * 3);
+        let first = self.usual_allowance().max(initial_bytes).min(last);
         let used_share = elapsed_ms as f64 / (elapsed_ms + FULL_SYNC_HALF_TIME_MS) as f64;
-        usual + ((hard - usual) as f64 * used_share) as u64
+        first + ((last - first) as f64 * used_share) as u64
+    }
+}
+
+/// What writers may still add to the stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// At most that of [`Room::UNLIMITED`].
+    pub bytes: u64,
+    /// Writers may have to wait soon, so each write has to be counted.
+    pub is_tight: bool,
+    /// The room will hardly grow by waiting, so one write may exceed it.
+    pub is_drained: bool,
+}
+
+impl Room {
+    /// Writers wait for no replica. Two bits stay free, so that a room fits into one atomic.
+    pub const UNLIMITED: Room = Room {
+        bytes: u64::MAX >> 2,
+        is_tight: false,
+        is_drained: true,
+    };
+
+    /// The room that respects both replicas.
+    pub fn and(self, other: Room) -> Room {
+        Room {
+            bytes: self.bytes.min(other.bytes),
+            is_tight: self.is_tight || other.is_tight,
+            is_drained: self.is_drained && other.is_drained,
+        }
+    }
+
+    /// Whether every write has to wait.
+    pub fn is_exhausted(self) -> bool {
+        self.bytes == 0 && !self.is_drained
     }
 }
 
@@ -55,6 +107,11 @@ pub enum Phase {
     StalledFullSync,
     /// It applies the stream. Writers wait for it as long as it makes progress.
     Streaming,
+    /// The same for a member that is not in its in-sync set.
+    Rejoining {
+        /// The lag to which the writers have to let it catch up.
+        lag_ms: i64,
+    },
     /// It applies the stream, and commits wait for it. The rules of the in-sync set decide whether it makes progress.
     InSync,
 }
@@ -66,6 +123,8 @@ pub struct Progress {
     pub sent: u64,
     /// The offset that it has acknowledged.
     pub acknowledged: u64,
+    /// The bytes in the send queue of its socket. On a slow link, the socket takes more only at intervals of several seconds.
+    pub queued: u64,
 }
 
 /// The reason why a replica has an allowance.
@@ -73,14 +132,38 @@ pub struct Progress {
 enum Allowance {
     #[default]
     None,
+    /// It begins again when the limits change.
     FullSync {
         began_ms: i64,
+        initial_bytes: u64,
+        limits: OutputLimits,
     },
     /// Writers have stopped waiting for its full sync. It may now be so far behind that waiting again would stop them for long.
     Forfeited,
-    Streaming {
-        bytes: u64,
-    },
+    /// It limits the unsent bytes.
+    Streaming { bytes: u64 },
+    /// It limits the unacknowledged bytes, because those in the sockets add to the lag as well.
+    Rejoining { bytes: u64, recent: RecentBytes },
+}
+
+/// The bytes that a replica has acknowledged in the current period, and in the one before.
+#[derive(Clone, Copy, Debug, Default)]
+struct RecentBytes {
+    began_ms: i64,
+    current: u64,
+    previous: u64,
+}
+
+impl RecentBytes {
+    /// Adds bytes, and returns about as many as were added within one period.
+    fn add(&mut self, bytes: u64, period_ms: i64, now_ms: i64) -> u64 {
+        if now_ms - self.began_ms >= period_ms {
+            self.began_ms = now_ms;
+            self.previous = std::mem::take(&mut self.current);
+        }
+        self.current += bytes;
+        self.current.max(self.previous)
+    }
 }
 
 /// The throttle of one replica. Times are in milliseconds on the steady clock.
@@ -102,24 +185,45 @@ impl Throttle {
         !matches!(self.allowance, Allowance::None | Allowance::Forfeited)
     }
 
+    /// Notes that writers wait for this replica.
+    pub fn note_held_writers(&mut self, now_ms: i64) {
+        self.held_ms = Some(now_ms);
+    }
+
     /// Whether writers have recently waited for this replica.
     pub fn has_held_writers(&self, now_ms: i64) -> bool {
         self.held_ms
             .is_some_and(|held_ms| now_ms - held_ms <= REPORTED_FOR_MS)
     }
 
-    /// Takes the current state of the replica, and returns whether writers have to wait for it now.
+    /// The progress of the last update.
+    pub fn progress(&self) -> Progress {
+        self.progress
+    }
+
+    /// When the replica last made progress, or had been sent everything.
+    pub fn progress_ms(&self) -> i64 {
+        self.progress_ms
+    }
+
+    /// Takes the current state of the replica and the offset of the stream, and returns the room that the replica has left.
     pub fn update(
         &mut self,
         phase: Phase,
         progress: Progress,
-        unsent_bytes: u64,
-        limits: OutputLimits,
+        offset: u64,
+        limits: Limits,
         now_ms: i64,
-    ) -> bool {
-        let newly_sent = progress.sent.saturating_sub(self.progress.sent);
-        if progress != self.progress || unsent_bytes == 0 || phase == Phase::FullSync {
-            self.progress = progress;
+    ) -> Room {
+        let before = std::mem::replace(&mut self.progress, progress);
+        let unsent = offset.saturating_sub(progress.sent);
+        let is_in_full_sync = matches!(phase, Phase::FullSync | Phase::StalledFullSync);
+        let has_ended_full_sync = !is_in_full_sync
+            && matches!(
+                self.allowance,
+                Allowance::FullSync { .. } | Allowance::Forfeited
+            );
+        if progress != before || unsent == 0 || has_ended_full_sync {
             self.progress_ms = now_ms;
         }
         if phase == Phase::InSync {
@@ -129,182 +233,78 @@ impl Throttle {
         // because the kernel of a frozen replica can still take bytes.
         let has_stopped = now_ms - self.progress_ms >= STOPPED_AFTER_MS
             || self.acknowledged_in_sync == Some(progress.acknowledged);
-        self.allowance = match (phase, self.allowance) {
-            (Phase::Ignored, _) => Allowance::None,
-            (Phase::Streaming, _) if has_stopped => Allowance::None,
+        let usual = limits.usual_allowance();
+        match (phase, self.allowance) {
+            (Phase::Ignored, _) => self.allowance = Allowance::None,
+            (Phase::Streaming | Phase::Rejoining { .. }, _) if has_stopped => {
+                self.allowance = Allowance::None
+            }
             (Phase::StalledFullSync, _) | (Phase::FullSync, Allowance::Forfeited) => {
-                Allowance::Forfeited
+                self.allowance = Allowance::Forfeited
             }
-            (Phase::FullSync, Allowance::FullSync { began_ms }) => Allowance::FullSync { began_ms },
-            (Phase::FullSync, _) => Allowance::FullSync { began_ms: now_ms },
-            (Phase::Streaming | Phase::InSync, Allowance::Streaming { bytes }) => {
-                Allowance::Streaming {
-                    bytes: bytes.saturating_sub(newly_sent.div_ceil(2)),
-                }
+            (Phase::FullSync, _) => return self.update_full_sync(unsent, limits, now_ms),
+            (Phase::Streaming | Phase::InSync, allowance) => {
+                let newly_sent = progress.sent.saturating_sub(before.sent);
+                let left = match allowance {
+                    Allowance::Streaming { bytes } => bytes.saturating_sub(newly_sent.div_ceil(2)),
+                    _ => unsent,
+                };
+                let bytes = left.clamp(usual, unsent + usual);
+                self.allowance = Allowance::Streaming { bytes };
+                return Room {
+                    bytes: bytes.saturating_sub(unsent).min(Room::UNLIMITED.bytes),
+                    is_tight: unsent > usual / 2,
+                    is_drained: unsent <= usual / 4,
+                };
             }
-            (Phase::Streaming | Phase::InSync, _) => Allowance::Streaming {
-                bytes: unsent_bytes,
-            },
-        };
-        let allowed_bytes = match self.allowance {
-            Allowance::None | Allowance::Forfeited => u64::MAX,
-            Allowance::FullSync { began_ms } => {
-                limits.allowance_in_full_sync((now_ms - began_ms) as u64)
+            (Phase::Rejoining { lag_ms }, allowance) => {
+                let unacknowledged = offset.saturating_sub(progress.acknowledged);
+                let newly_acknowledged = progress.acknowledged.saturating_sub(before.acknowledged);
+                let (left, mut recent) = match allowance {
+                    Allowance::Rejoining { bytes, recent } => {
+                        (bytes.saturating_sub(newly_acknowledged.div_ceil(2)), recent)
+                    }
+                    _ => (unacknowledged, RecentBytes::default()),
+                };
+                let within_lag = recent.add(newly_acknowledged, lag_ms, now_ms);
+                let target = within_lag.max(REJOINING_ALLOWANCE_MIN).min(usual);
+                let bytes = left.clamp(target, unacknowledged + usual);
+                self.allowance = Allowance::Rejoining { bytes, recent };
+                return Room {
+                    bytes: bytes
+                        .saturating_sub(unacknowledged)
+                        .min(Room::UNLIMITED.bytes),
+                    is_tight: true,
+                    is_drained: unacknowledged <= target / 4,
+                };
             }
-            Allowance::Streaming { bytes } => bytes.max(limits.usual_allowance()),
-        };
-        let must_wait = unsent_bytes > allowed_bytes;
-        if must_wait {
-            self.held_ms = Some(now_ms);
         }
-        must_wait
+        Room::UNLIMITED
+    }
+
+    fn update_full_sync(&mut self, unsent: u64, limits: Limits, now_ms: i64) -> Room {
+        let (began_ms, initial_bytes) = match self.allowance {
+            Allowance::FullSync {
+                began_ms,
+                initial_bytes,
+                limits: earlier,
+            } if earlier == limits.output => (began_ms, initial_bytes),
+            _ => (now_ms, unsent),
+        };
+        self.allowance = Allowance::FullSync {
+            began_ms,
+            initial_bytes,
+            limits: limits.output,
+        };
+        let allowed = limits.allowance_in_full_sync(initial_bytes, (now_ms - began_ms) as u64);
+        Room {
+            bytes: allowed.saturating_sub(unsent).min(Room::UNLIMITED.bytes),
+            is_tight: true,
+            // A write that does not fit waits for the end of the sync. Otherwise all later writes would have to.
+            is_drained: false,
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MEGABYTE: u64 = 1 << 20;
-    const DEFAULT_LIMITS: OutputLimits = OutputLimits {
-        hard: Some(256 * MEGABYTE),
-        soft: Some(64 * MEGABYTE),
-    };
-
-    /// A primary whose writers add 100 KB per millisecond unless they are held, and its replica.
-    struct Model {
-        throttle: Throttle,
-        limits: OutputLimits,
-        written: u64,
-        sent: u64,
-        acknowledged: u64,
-        now_ms: i64,
-    }
-
-    impl Model {
-        fn new(limits: OutputLimits) -> Self {
-            Model {
-                throttle: Throttle::default(),
-                limits,
-                written: 0,
-                sent: 0,
-                acknowledged: 0,
-                now_ms: 0,
-            }
-        }
-
-        fn unsent(&self) -> u64 {
-            self.written - self.sent
-        }
-
-        /// Runs for a while, in which the replica takes `sent_per_ms` bytes per millisecond. Returns the bytes written.
-        fn run(&mut self, phase: Phase, duration_ms: i64, sent_per_ms: u64) -> u64 {
-            let written_before = self.written;
-            for _ in 0..duration_ms {
-                self.now_ms += 1;
-                self.sent = self.written.min(self.sent + sent_per_ms);
-                let progress = Progress {
-                    sent: self.sent,
-                    acknowledged: self.acknowledged,
-                };
-                let unsent = self.unsent();
-                if !(self.throttle).update(phase, progress, unsent, self.limits, self.now_ms) {
-                    self.written += 100_000;
-                }
-            }
-            self.written - written_before
-        }
-    }
-
-    #[test]
-    fn a_slow_replica_stays_at_half_of_its_lower_limit() {
-        for (hard, soft, expected) in [
-            (Some(256), Some(64), 32),
-            (Some(16), None, 8),
-            (None, Some(200), 100),
-            (None, None, 32),
-        ] {
-            let mut model = Model::new(OutputLimits {
-                hard: hard.map(|megabytes| megabytes * MEGABYTE),
-                soft: soft.map(|megabytes| megabytes * MEGABYTE),
-            });
-            model.run(Phase::Streaming, 5000, 10_000);
-            assert!(model.unsent().abs_diff(expected * MEGABYTE) <= 100_000);
-            let written = model.run(Phase::Streaming, 5000, 10_000);
-            assert!(written.abs_diff(5000 * 10_000) <= 100_000);
-            assert!(model.throttle.has_held_writers(model.now_ms));
-        }
-    }
-
-    #[test]
-    fn writers_never_wait_for_a_replica_that_keeps_up_or_is_ignored() {
-        for (phase, sent_per_ms) in [(Phase::InSync, 100_000), (Phase::Ignored, 1)] {
-            let mut model = Model::new(DEFAULT_LIMITS);
-            assert_eq!(model.run(phase, 5000, sent_per_ms), 5000 * 100_000);
-            assert!(!model.throttle.has_held_writers(model.now_ms));
-        }
-    }
-
-    #[test]
-    fn a_replica_is_reported_for_a_while_after_writers_last_waited() {
-        let mut model = Model::new(DEFAULT_LIMITS);
-        model.run(Phase::Streaming, 1000, 0);
-        let last_reported_ms = model.now_ms + REPORTED_FOR_MS;
-        assert!(model.throttle.has_held_writers(last_reported_ms));
-        assert!(!model.throttle.has_held_writers(last_reported_ms + 1));
-    }
-
-    #[test]
-    fn a_stopped_replica_loses_its_protection_unless_it_is_in_sync() {
-        for (phase, is_protected) in [(Phase::Streaming, false), (Phase::InSync, true)] {
-            let mut model = Model::new(DEFAULT_LIMITS);
-            model.run(phase, 1000, 10_000);
-            assert!(model.run(phase, STOPPED_AFTER_MS - 1, 0) <= 100_000);
-            assert!(model.throttle.is_protecting());
-            assert_eq!(model.run(phase, 1, 0) == 0, is_protected);
-            assert_eq!(model.throttle.is_protecting(), is_protected);
-        }
-    }
-
-    #[test]
-    fn writers_do_not_wait_again_for_a_replica_that_has_left_the_in_sync_set() {
-        let mut model = Model::new(DEFAULT_LIMITS);
-        model.run(Phase::InSync, 1000, 10_000);
-        model.run(Phase::InSync, 600, 0);
-        assert_eq!(model.run(Phase::Streaming, 100, 10_000), 100 * 100_000);
-        model.acknowledged = model.sent;
-        model.run(Phase::Streaming, 1, 10_000);
-        assert!(model.throttle.is_protecting());
-    }
-
-    #[test]
-    fn writers_do_not_wait_for_a_full_sync_that_has_stalled_once() {
-        let mut model = Model::new(DEFAULT_LIMITS);
-        model.run(Phase::FullSync, 5000, 0);
-        for phase in [Phase::StalledFullSync, Phase::FullSync] {
-            assert_eq!(model.run(phase, 100, 0), 100 * 100_000);
-            assert!(!model.throttle.is_protecting());
-        }
-        model.run(Phase::Streaming, 1, 10_000);
-        assert!(model.throttle.is_protecting());
-    }
-
-    #[test]
-    fn a_long_full_sync_slows_writers_down_within_the_hard_limit() {
-        let mut model = Model::new(DEFAULT_LIMITS);
-        for _ in 0..60 {
-            assert!(model.run(Phase::FullSync, 5000, 0) > 0);
-        }
-        assert!((240 * MEGABYTE..256 * MEGABYTE).contains(&model.unsent()));
-    }
-
-    #[test]
-    fn writers_keep_half_of_the_speed_of_a_replica_that_catches_up() {
-        let mut model = Model::new(DEFAULT_LIMITS);
-        model.run(Phase::FullSync, 30_000, 0);
-        let written = model.run(Phase::Streaming, 1000, 20_000);
-        assert!(written.abs_diff(1000 * 10_000) <= 100_000);
-        model.run(Phase::Streaming, 30_000, 20_000);
-        assert!(model.unsent().abs_diff(32 * MEGABYTE) <= 100_000);
-    }
-}
+mod tests;

@@ -18,7 +18,7 @@ use socket2::Socket;
 use crate::context::Context;
 use crate::replication::Replication;
 use crate::replication::replicas::full_sync::FullSyncs;
-use crate::replication::replicas::limits::ThrottledTime;
+use crate::replication::replicas::limits::Throttling;
 use crate::replication::replicas::sender::Sender;
 use crate::replication::replicas::stream::ReplicationStream;
 use crate::replication::role::Upstream;
@@ -234,7 +234,7 @@ pub(crate) struct Replicas {
     /// These counts have changed: a new report is due at the end of the turn, for scripts, which cannot ask this core.
     pub(in crate::replication) report_due: bool,
     pub(in crate::replication) full_syncs: FullSyncs,
-    pub(super) throttled_time: ThrottledTime,
+    pub(in crate::replication) throttling: Throttling,
 }
 
 impl Replicas {
@@ -301,7 +301,7 @@ impl Replicas {
     }
 
     /// The number of the first byte that some replica has yet to be sent.
-    fn needed(&self) -> Option<u64> {
+    pub(super) fn needed(&self) -> Option<u64> {
         let needing = self.iter().filter(|replica| replica.needs_stream());
         needing.map(|replica| replica.next).min()
     }

@@ -103,7 +103,7 @@ impl Replication {
             failover: self.failover_state(),
             history: self.stream.history,
             backlog: backlog.map(|backlog| (backlog.first(), backlog.len())),
-            throttled_ms: self.replicas.throttled_time.total_ms,
+            throttled_ms: self.replicas.throttling.total_ms,
         }
     }
 

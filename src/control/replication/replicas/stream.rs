@@ -125,6 +125,11 @@ impl ReplicationStream {
         self.flows.as_deref()
     }
 
+    /// See `flows`.
+    pub(in crate::replication) fn flows_mut(&mut self) -> Option<&mut FlowEnd> {
+        self.flows.as_deref_mut()
+    }
+
     /// Whether the shards send their changes here.
     pub fn has_flows(&self) -> bool {
         self.flows.is_some()
