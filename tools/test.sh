@@ -120,6 +120,7 @@ simulation() {
     step simulation-groups tools/simulate.sh "$server" 0-16 --group
     step simulation-bursts tools/simulate.sh "$server" 0-24 --fault WriteBurst
     step simulation-group-bursts tools/simulate.sh "$server" 0-12 --fault WriteBurst --group
+    step simulation-throttling tools/simulate.sh "$server" 6-14 --throttle --covering
     step simulation-determinism tools/simulate.sh "$server" 140-148 --twice
 }
 

@@ -101,7 +101,7 @@ impl Connection {
             .await
     }
 
-    /// Sends one command per line. Each space separates two arguments.
+    /// Sends one command per line. Each space separates two arguments, and a tab stands for a space within one.
     pub async fn send(&self, commands: &str, deadline: Time) -> Option<()> {
         let mut request = String::new();
         for command in commands.lines() {
@@ -109,6 +109,9 @@ impl Connection {
             for argument in command.split(' ') {
                 write!(request, "${}\r\n{argument}\r\n", argument.len()).unwrap();
             }
+        }
+        if request.contains('\t') {
+            request = request.replace('\t', " ");
         }
         let mut rest = request.as_bytes();
         while !rest.is_empty() {

@@ -18,6 +18,7 @@ mod operator;
 mod runbook;
 mod scenario;
 mod setup;
+mod throttling;
 mod verbs;
 mod waits;
 mod workload;
@@ -37,6 +38,7 @@ const USAGE: &str = "usage: simulate SERVER SEED|FROM-TO [OPTION]...
   --fault NAME              inject this fault in every round, and skip the seeds that cannot have it
   --waits                   force long commands, cold values, pauses and other waits, and skip the seeds without a cluster
   --group                   run standalone groups, from their first start, with every seed
+  --throttle                run many writers against a slow link, with throttling on and without the other faults
   --jobs N                  seeds to run in parallel (default: one per CPU)
   --twice                   run each seed twice, and fail if the traces differ
   --covering                fail unless the seeds reach every event of the summary
@@ -55,6 +57,7 @@ struct Options {
     jobs: Option<usize>,
     waits: bool,
     group: bool,
+    throttle: bool,
     twice: bool,
     covering: bool,
     brief: bool,
@@ -67,7 +70,13 @@ impl Options {
         let fault = self
             .fault
             .map_or(String::new(), |it| format!(" --fault {it:?}"));
-        fault + if self.waits { " --waits" } else { "" } + if self.group { " --group" } else { "" }
+        let flags = [
+            (self.waits, " --waits"),
+            (self.group, " --group"),
+            (self.throttle, " --throttle"),
+        ];
+        let given = flags.into_iter().filter(|(is_given, _)| *is_given);
+        given.fold(fault, |options, (_, flag)| options + flag)
     }
 }
 
@@ -85,6 +94,10 @@ fn main() -> ExitCode {
     };
     if let Some(directory) = env::var_os(DIRECTORY) {
         machine::prepare(Path::new(&directory), &options.server);
+        if options.throttle {
+            throttling::run(options.seeds.start, options.verbose);
+            return ExitCode::SUCCESS;
+        }
         scenario::run(&world::World::new(
             options.seeds.start,
             options.verbose,
@@ -139,6 +152,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
             "--jobs" => options.jobs = Some(args.next()?.parse().ok()?),
             "--waits" => options.waits = true,
             "--group" => options.group = true,
+            "--throttle" => options.throttle = true,
             "--twice" => options.twice = true,
             "--covering" => options.covering = true,
             "--brief" => options.brief = true,
@@ -146,7 +160,9 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
             _ => return None,
         }
     }
-    (!(options.group && options.waits)).then_some(options)
+    let selects_seeds =
+        options.group || options.waits || options.fault.is_some() || options.lossless.is_some();
+    (!(options.group && options.waits || options.throttle && selects_seeds)).then_some(options)
 }
 
 fn run_all(options: &Options) -> Totals {

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 
+use kernel::random::Random;
 use kernel::{DRIVER, MS, SECOND, Time, with};
 
 use crate::checker::Operation;
@@ -65,6 +66,15 @@ impl World {
         is_group: bool,
     ) -> Self {
         let (setup, random) = Setup::choose(seed, forces_waits, is_group);
+        World::with_setup(setup, random, is_verbose, forced_fault)
+    }
+
+    pub fn with_setup(
+        setup: Setup,
+        random: Random,
+        is_verbose: bool,
+        forced_fault: Option<Fault>,
+    ) -> Self {
         kernel::shared::install(setup.kernel(random));
         World {
             machines: setup.hosts().map(Machine::new).collect(),

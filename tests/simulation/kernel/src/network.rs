@@ -6,12 +6,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::descriptor::{FAILED, Kind, READABLE, WRITABLE};
 use crate::scheduler::Event;
-use crate::{DRIVER, Kernel, MS, Result, Time};
+use crate::{DRIVER, Kernel, MS, Result, SECOND, Time};
 
 /// A host and a port.
 pub type Endpoint = (usize, u16);
 
 const END_OF_STREAM: u32 = READABLE | libc::EPOLLRDHUP as u32;
+/// The largest segment on a slow link.
+const SLOW_SEGMENT_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
 pub struct Network {
@@ -21,9 +23,18 @@ pub struct Network {
     pub window: usize,
     /// Source and destination hosts between which nothing passes. Overlapping partitions repeat a pair.
     pub blocked: Vec<(usize, usize)>,
+    pub slow_link: Option<SlowLink>,
     listeners: BTreeMap<Endpoint, usize>,
     /// Sockets whose next segment is held back.
     stalled: Vec<usize>,
+}
+
+/// Limits the rate of each connection from one host to another. They do not delay each other, as with a router that queues fairly.
+#[derive(Clone, Copy)]
+pub struct SlowLink {
+    pub from: usize,
+    pub to: usize,
+    pub bytes_per_second: u64,
 }
 
 enum Segment {
@@ -58,6 +69,8 @@ pub struct Socket {
     pub received: Vec<u8>,
     /// Segments with their earliest arrival.
     in_flight: VecDeque<(Time, Segment)>,
+    /// When a slow link will have taken the last of them.
+    busy_until: Time,
     /// Bytes sent that the peer has not read.
     pub unread: usize,
     is_read_closed: bool,
@@ -144,9 +157,12 @@ impl Kernel {
         } else {
             0
         };
+        let segment_bytes = self
+            .slow_link_of(id)
+            .map_or(usize::MAX, |_| SLOW_SEGMENT_BYTES);
         for part in [&bytes[..split], &bytes[split..]] {
-            if !part.is_empty() {
-                self.transmit(id, Segment::Data(part.to_vec()));
+            for segment in part.chunks(segment_bytes) {
+                self.transmit(id, Segment::Data(segment.to_vec()));
             }
         }
         Ok(bytes.len())
@@ -217,9 +233,19 @@ impl Kernel {
         self.notify(id, FAILED);
     }
 
+    fn slow_link_of(&mut self, id: usize) -> Option<SlowLink> {
+        let hosts = (self.socket(id).local.0, self.socket(id).remote.0);
+        (self.network.slow_link).filter(|link| (link.from, link.to) == hosts)
+    }
+
     fn transmit(&mut self, id: usize, segment: Segment) {
+        let mut departure = self.now.max(self.socket(id).busy_until);
+        if let (Segment::Data(bytes), Some(link)) = (&segment, self.slow_link_of(id)) {
+            departure += bytes.len() as u64 * SECOND / link.bytes_per_second;
+            self.socket(id).busy_until = departure;
+        }
         let limit = self.network.latency * if self.random.one_in(50) { 10 } else { 1 };
-        let arrival = self.now + self.random.range(limit / 8..limit);
+        let arrival = departure + self.random.range(limit / 8..limit);
         self.socket(id).in_flight.push_back((arrival, segment));
         self.schedule(arrival, Event::Deliver { socket: id });
     }
