@@ -1,3 +1,5 @@
+//! Tests the throttle of one replica against a model of its writers.
+
 use super::*;
 
 const MEGABYTE: u64 = 1 << 20;
