@@ -75,7 +75,7 @@ impl Extent {
 /// The content of the file. It has a fixed size, and is overwritten in place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Watermark {
-    /// How far the data had got.
+    /// A position whose writes are all within the measured sizes.
     pub position: DataPosition,
     /// The checksum of the kernel's boot ID. `written` holds only until the kernel restarts.
     boot: u32,

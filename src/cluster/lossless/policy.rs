@@ -16,6 +16,14 @@ pub struct DataPosition {
     pub offset: u64,
 }
 
+impl DataPosition {
+    /// The position of a node that is still loading its files. It follows all others, since the files may have any write.
+    pub const LOADING: DataPosition = DataPosition {
+        epoch: u64::MAX,
+        offset: u64::MAX,
+    };
+}
+
 /// A replica, as its replication link identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaId {

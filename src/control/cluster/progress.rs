@@ -1,5 +1,9 @@
 //! Follows the position of a lossless node's data, and records it in the watermark (`recovery/watermark.rs`) on a worker thread.
 //! No reply waits for that.
+//!
+//! After a restart, the position is that of the data that was loaded. The watermark adds only what the AOF does not record: the
+//! pings of an idle group. For that it must never include a write that the AOF could lack unnoticed, so its position is older than
+//! its measurement of the AOF.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -24,14 +28,17 @@ const FINISH_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct Progress {
     worker: Pool,
     boot_id: String,
-    /// The position of the files at startup.
+    /// The position of the files at startup. It is the watermark's until they are loaded.
     loaded: DataPosition,
     /// The last position at which this process has produced or applied the stream.
     streamed: Option<DataPosition>,
-    recorded: DataPosition,
+    /// The position when the AOF was last measured.
+    measured: DataPosition,
+    /// The position at the last refresh, and at the one before. The watermark gets the latter.
+    sampled: DataPosition,
+    settled: DataPosition,
     refresh_ms: i64,
-    /// The state machine knows what startup has loaded.
-    has_reported_load: bool,
+    is_loading: bool,
 }
 
 impl Progress {
@@ -43,9 +50,11 @@ impl Progress {
             boot_id: boot_id.to_owned(),
             loaded,
             streamed: None,
-            recorded: loaded,
+            measured: loaded,
+            sampled: loaded,
+            settled: loaded,
             refresh_ms: 0,
-            has_reported_load: false,
+            is_loading: true,
         }
     }
 
@@ -54,23 +63,27 @@ impl Progress {
         &self.worker
     }
 
-    /// The position of the files at startup, if they are intact.
+    /// The position of the files at startup, as far as it is known.
     pub fn loaded(&self) -> DataPosition {
         self.loaded
     }
 
-    /// Tells the state machine how new this node's copy is.
-    fn describe_copy(&mut self, cx: &Context, replication: &Replication, cluster: &mut Cluster) {
+    /// Called once, when startup has loaded the files.
+    fn on_files_loaded(&mut self, cx: &Context, cluster: &mut Cluster) {
         let status = &cx.server.persistence;
-        let startup = status.startup_data();
-        if startup != StartupData::Loading && !std::mem::replace(&mut self.has_reported_load, true)
-        {
-            let Position { epoch, offset, .. } = status.position.current();
-            let keys = status.keys_loaded.load(Relaxed);
-            cluster.with_lossless(|it, _| it.on_files_loaded(DataPosition { epoch, offset }, keys));
-        }
-        let streamed = replication.data_position();
-        cluster.with_lossless(|it, cx| it.compare_copies(cx, streamed));
+        let Position { epoch, offset, .. } = status.position.current();
+        let in_files = DataPosition { epoch, offset };
+        let is_damaged =
+            status.log.had_lost_appends.load(Relaxed) || status.log.was_torn.load(Relaxed);
+        self.loaded = match is_damaged {
+            true => in_files,
+            false => in_files.max(self.loaded),
+        };
+        self.sampled = self.loaded;
+        self.settled = self.loaded;
+        self.is_loading = false;
+        let keys = status.keys_loaded.load(Relaxed);
+        cluster.with_lossless(|lossless, _| lossless.on_files_loaded(self.loaded, keys));
     }
 
     /// Reports the position to the state machine, and records it if the AOF is complete.
@@ -82,29 +95,36 @@ impl Progress {
         proof: &Proof,
         now_ms: i64,
     ) {
-        // A crash is the usual cause of an incomplete log, but not the only one, so members with intact files go first.
-        if cx.server.persistence.log.was_truncated.load(Relaxed) {
-            self.loaded = DataPosition::default();
+        if self.is_loading && cx.server.persistence.startup_data() != StartupData::Loading {
+            self.on_files_loaded(cx, cluster);
         }
-        self.streamed = replication.data_position().or(self.streamed);
-        let position = self.streamed.unwrap_or(self.loaded);
-        cluster.with_lossless(|it, cx| it.compare_data(cx, position, self.streamed.is_none()));
-        self.describe_copy(cx, replication, cluster);
+        let streaming = replication.data_position();
+        self.streamed = streaming.or(self.streamed);
+        let position = match self.is_loading {
+            true => DataPosition::LOADING,
+            false => self.streamed.unwrap_or(self.loaded),
+        };
+        cluster.with_lossless(|lossless, cx| {
+            lossless.compare_data(cx, position, self.streamed.is_none());
+            lossless.compare_copies(cx, streaming);
+        });
 
         let refreshes = now_ms >= self.refresh_ms;
-        let is_due = (refreshes || position != self.recorded) && self.worker.unfinished() == 0;
-        if !is_due || *proof == Proof::None || !cluster.is_lossless() {
+        let is_due = (refreshes || position != self.measured) && self.worker.unfinished() == 0;
+        if !is_due || self.is_loading || *proof == Proof::None || !cluster.is_lossless() {
             return;
         }
         if refreshes {
             self.refresh_ms = now_ms + REFRESH_MS;
+            self.settled = std::mem::replace(&mut self.sampled, position);
         }
-        self.recorded = position;
+        self.measured = position;
+        let settled = self.settled;
         let (config, boot_id) = (cx.config.clone(), self.boot_id.clone());
         let syncs = refreshes && *proof == Proof::SyncedAof;
         self.worker.submit(move || {
             // A rewrite can remove files while they are measured. The next update makes up for it.
-            if let Err(error) = Watermark::advance(&config, &boot_id, position, syncs) {
+            if let Err(error) = Watermark::advance(&config, &boot_id, settled, syncs) {
                 log::debug!("Can't update the watermark: {error}");
             }
         });

@@ -61,6 +61,8 @@ pub(crate) struct Feed {
     stream: Option<Arc<Stream>>,
     /// Bytes given to the connection so far.
     given: u64,
+    /// In lossless mode: the bytes that the position of the data includes.
+    counted: u64,
     /// Position of the first byte of the input that is being executed.
     base: u64,
     /// Position of the open MULTI, if any.
@@ -118,6 +120,15 @@ impl Feed {
     fn set_checkpoint(&mut self, connection: &Connection) {
         if connection.client.multi.is_none() && connection.batch.is_none() {
             self.checkpoint = self.base;
+        }
+    }
+
+    /// In lossless mode: moves the position that the logs record to `bytes` of the stream. It must include a write before the write
+    /// is appended, so input is counted before it runs, and what has not begun is taken back afterwards.
+    fn count_until(&mut self, cx: &Context, bytes: u64) {
+        if self.link.token.is_some() && bytes != self.counted {
+            let growth = bytes as i64 - std::mem::replace(&mut self.counted, bytes) as i64;
+            cx.server.persistence.position.feed(growth);
         }
     }
 
@@ -227,7 +238,17 @@ impl Following {
         cx.link().connections.fetch_add(1, Relaxed);
         connections.put(connection);
         feed.place = place;
+        if feed.link.token.is_some() {
+            cx.server.persistence.position.begin_feed(feed.start);
+        }
         self.feed = Some(Box::new(feed));
+    }
+
+    /// Called after input has run: only the commands that have begun count for the position of the data.
+    fn count_begun(&mut self, cx: &Context, connection: &Connection) {
+        if let Some(feed) = &mut self.feed {
+            feed.count_until(cx, feed.given - connection.pending_input() as u64);
+        }
     }
 
     /// Keeps the bytes of commands that have begun, for the backlog.
@@ -515,6 +536,7 @@ impl Following {
         let Some(feed) = self.feed.take() else {
             return;
         };
+        cx.server.persistence.position.end_feed();
         let Some(mut connection) = clients.connections.take(feed.place) else {
             return;
         };
@@ -727,11 +749,13 @@ impl Core {
             && !feed.holds(connection);
         if free {
             feed.set_checkpoint(connection);
+            feed.count_until(&self.cx, feed.given);
             connection.client.active_ms = self.cx.clock.steady_ms();
             self.following.replay_here(&mut self.cx, true);
             self.on_bytes(connection, bytes);
             let used = bytes.len() - connection.pending_input();
             self.following.keep(Bytes::copy_from_slice(&bytes[..used]));
+            self.following.count_begun(&self.cx, connection);
             self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         } else if connection.state.is_open() {
@@ -755,8 +779,10 @@ impl Core {
         feed.base = feed.given - connection.pending_input() as u64;
         feed.set_checkpoint(connection);
         if connection.pending_input() > 0 {
+            feed.count_until(&self.cx, feed.given);
             self.following.replay_here(&mut self.cx, true);
             self.run_kept_input(connection);
+            self.following.count_begun(&self.cx, connection);
             self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         }

@@ -2,8 +2,11 @@
 //!
 //! The offset of a write is decided by the merge, after the write has been logged. So the shards *count* the bytes that they add to
 //! the stream, and the control core adds a *correction* for all other bytes, such as pings. `aof/offsets.rs` logs both.
+//!
+//! A replica in lossless mode is *fed*: it counts the bytes of its primary's stream just before it runs them, and its shards count
+//! nothing. So the append of a write already states an offset that includes the write, and a correction need not follow.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::aof::annotation::unsigned;
@@ -62,6 +65,9 @@ fn parse_id(text: &[u8]) -> Option<[u8; 40]> {
 pub struct PositionTracker {
     /// The sum of what the shards have counted.
     counted: AtomicI64,
+    /// The sum of the bytes that have been fed.
+    fed: AtomicI64,
+    is_fed: AtomicBool,
     /// Bytes of the offset that no log has taken yet.
     unlogged: AtomicI64,
     /// Changes with the ID and the epoch.
@@ -73,8 +79,10 @@ pub struct PositionTracker {
 struct State {
     id: Option<[u8; 40]>,
     epoch: u64,
-    /// The offset, less the counted bytes.
+    /// The offset, less the counted and the fed bytes.
     correction: i64,
+    /// During a feed: the offset of the stream, less the fed bytes.
+    feed_base: Option<i64>,
 }
 
 impl PositionTracker {
@@ -86,7 +94,7 @@ impl PositionTracker {
         Position {
             id: state.id,
             epoch: state.epoch,
-            offset: (state.correction + self.counted()).max(0) as u64,
+            offset: (state.correction + self.counted() + self.fed.load(SeqCst)).max(0) as u64,
         }
     }
 
@@ -112,10 +120,14 @@ impl PositionTracker {
         self.counted.fetch_add(bytes, SeqCst);
     }
 
-    /// Sets the position that the data has with `counted` bytes of the shards.
+    /// Sets the position that the data has with `counted` bytes of the shards. During a feed, a known history keeps the feed's offset.
     pub fn set(&self, position: Position, counted: i64) {
         let mut state = self.state();
-        self.correct(&mut state, position.offset as i64 - counted);
+        let base = match state.feed_base {
+            Some(base) if position.id.is_some() => base,
+            _ => position.offset as i64 - self.fed.load(SeqCst),
+        };
+        self.correct(&mut state, base - counted);
         // A first position without an ID is an estimate, which no file states yet.
         let is_estimate = self.version() == 0 && position != Position::default();
         if is_estimate || (state.id, state.epoch) != (position.id, position.epoch) {
@@ -129,6 +141,34 @@ impl PositionTracker {
         let mut state = self.state();
         let correction = state.correction + bytes as i64;
         self.correct(&mut state, correction);
+    }
+
+    /// Begins a feed, whose first byte follows `offset`.
+    pub fn begin_feed(&self, offset: u64) {
+        let mut state = self.state();
+        let base = offset as i64 - self.fed.load(SeqCst);
+        state.feed_base = Some(base);
+        self.is_fed.store(true, SeqCst);
+        self.correct(&mut state, base - self.counted());
+    }
+
+    /// Counts bytes of the feed that are about to run. A negative number takes back bytes that have not run after all.
+    #[inline]
+    pub fn feed(&self, bytes: i64) {
+        self.fed.fetch_add(bytes, SeqCst);
+        self.unlogged.fetch_add(bytes, SeqCst);
+    }
+
+    /// Ends the feed.
+    pub fn end_feed(&self) {
+        self.state().feed_base = None;
+        self.is_fed.store(false, SeqCst);
+    }
+
+    /// Whether a feed advances the offset, instead of the logged commands.
+    #[inline]
+    pub(super) fn is_fed(&self) -> bool {
+        self.is_fed.load(SeqCst)
     }
 
     fn correct(&self, state: &mut State, correction: i64) {

@@ -1,7 +1,8 @@
 //! A restarted member compares its data with the other members' before it seeks promotion, and lets one with more go first.
 //!
-//! A node cannot detect that its whole directory was rolled back, as by a volume snapshot. The comparison keeps it from overwriting
-//! newer copies. It only orders members of the in-sync set, so a position that lags costs no write.
+//! A node cannot detect that its whole directory was rolled back, as by a volume snapshot, or that its AOF has lost the last appends
+//! before a crash. The comparison keeps it from overwriting newer copies. Members compare what they have loaded, so each waits for
+//! those that are still loading.
 
 use super::Lossless;
 use super::context::Context;
@@ -28,6 +29,8 @@ pub(super) struct Comparison {
     isolated_ms: i64,
     awaits_report: bool,
     is_behind: bool,
+    /// Another member is still loading its files.
+    awaits_load: bool,
     /// Until when this node waits for an absent member, because it has no other copy to compare with.
     absent_until_ms: i64,
     /// In a standalone group, the recorded nodes that have been replaced. They are not awaited.
@@ -44,7 +47,12 @@ impl Comparison {
 
     /// Whether another member has more data, or may be about to say so.
     pub fn must_wait(&self) -> bool {
-        self.is_from_files && (self.awaits_report || self.is_behind)
+        self.is_from_files && (self.awaits_report || self.awaits_load || self.is_behind)
+    }
+
+    /// Whether this node is still loading the files that it has started with.
+    pub fn is_loading(&self) -> bool {
+        self.own == DataPosition::LOADING
     }
 
     /// Whether an automatic promotion has to wait for a member that is not running.
@@ -82,7 +90,17 @@ impl Lossless {
             .reports
             .retain(|(member, _, at_ms)| *at_ms > recent_ms && others.contains(member));
         state.awaits_report = !is_alone && state.isolated_ms > recent_ms;
-        let ahead = state.reports.iter().find(|(_, theirs, _)| *theirs > own);
+        let newer = || state.reports.iter().filter(|(_, theirs, _)| *theirs > own);
+        let loading = newer().find(|(_, theirs, _)| *theirs == DataPosition::LOADING);
+        let has_awaited_load = std::mem::replace(&mut state.awaits_load, loading.is_some());
+        if let Some((member, ..)) = loading.filter(|_| !has_awaited_load) {
+            let text = format!(
+                "Node {} is still loading its data, which may be newer. This restarted node waits for it before it seeks promotion",
+                member.node
+            );
+            cx.env.note(log::Level::Info, text);
+        }
+        let ahead = newer().find(|(_, theirs, _)| *theirs != DataPosition::LOADING);
         let was_behind = std::mem::replace(&mut state.is_behind, ahead.is_some());
         if let Some((member, ..)) = ahead.filter(|_| !was_behind) {
             let text = format!(

@@ -26,7 +26,7 @@ pub(super) struct OffsetWriter {
     version: Option<u64>,
     /// The part of the offset that the next append records.
     pending: i64,
-    /// The shard has a replication stream. Otherwise the logged commands advance the offset.
+    /// The shard has a replication stream. Without one or a feed, the logged commands advance the offset.
     is_streamed: bool,
 }
 
@@ -75,7 +75,8 @@ impl OffsetWriter {
             }
         }
         self.pending += self.tracker.take_unlogged();
-        let unstreamed = if self.is_streamed { 0 } else { commands as i64 };
+        let is_counted = self.is_streamed || self.tracker.is_fed();
+        let unstreamed = if is_counted { 0 } else { commands as i64 };
         let advance = format_i64(self.pending + unstreamed);
         for piece in [OFFSET_MARK, advance.as_bytes(), b"\r\n"] {
             after(piece);
@@ -185,6 +186,28 @@ mod tests {
         tracker.set(at(b'b', 20), tracker.counted());
         check(1, Some(5), at(b'b', 25));
         check(0, None, at(b'b', 125));
+    }
+
+    #[test]
+    fn the_append_of_a_fed_write_states_its_offset_whatever_the_control_core_has_seen() {
+        let tracker = Arc::new(PositionTracker::default());
+        tracker.set(at(b'a', 900), 0);
+        let mut writer = OffsetWriter::new(tracker.clone(), tracker.begin_files());
+        let mut files = [vec![FileOffsets::default()]];
+        tracker.begin_feed(1000);
+        for offset in [1030, 1060] {
+            tracker.feed(30);
+            tracker.set(at(b'a', 1000), tracker.counted());
+            append(&mut writer, &mut files[0][0], None);
+            assert_eq!(
+                position_after(Position::default(), &files),
+                at(b'a', offset)
+            );
+        }
+        tracker.end_feed();
+        tracker.set(at(b'a', 1060), tracker.counted());
+        append(&mut writer, &mut files[0][0], None);
+        assert_eq!(position_after(Position::default(), &files), at(b'a', 1160));
     }
 
     #[test]
