@@ -14,6 +14,7 @@ use slotwise_cluster::lossless::policy::{
 use slotwise_foundation::base::clock::{boot_ms, uptime_us};
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::replication::commit_latency::{CommitLatency, CommitStats};
+use slotwise_shard::replication::report::LinkState;
 use slotwise_shard::transaction::SharedLinks;
 
 /// How long a deposed primary that needed no lease still answers reads that were running.
@@ -198,6 +199,17 @@ impl Replication {
             .as_ref()
             .filter(|link| self.upstream.is_linked() && !link.is_stopped());
         Some(link?.token?.epoch)
+    }
+
+    /// Whether the server that this node replicates is certainly running, or is about to send the first full sync.
+    pub fn reaches_primary(&self, cx: &Context) -> bool {
+        let upstream = &self.upstream;
+        upstream.is_linked()
+            || match upstream.link.as_ref().map(|link| link.state()) {
+                Some(LinkState::Sync) => true,
+                Some(LinkState::Handshake) => !upstream.has_primary_data(cx),
+                _ => false,
+            }
     }
 
     /// The position of this node's data, while it produces or applies the stream of its group.

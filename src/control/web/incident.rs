@@ -95,8 +95,8 @@ impl Incident {
             (
                 false,
                 ["is down", "are down"],
-                "Start each member that is down, and check the network, including the bus port. To replace a lost member, start \
-                 an empty server with the same settings under its name.",
+                "Start each member that is down, and check the network, including the bus port. Only if a member's files are lost for \
+                 good, start an empty server with the same settings under its name.",
             ),
             (
                 true,

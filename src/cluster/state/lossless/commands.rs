@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::Lossless;
 use super::context::{Context, Request};
-use super::switch::describe;
 use crate::lossless::Ticket;
 use crate::lossless::change::{Change, Outcome, SlotChange};
 use crate::lossless::message::Message;
@@ -276,7 +275,8 @@ impl Lossless {
             return false;
         };
         let ticket = self.issue_ticket(Goal::Comparison(group));
-        if self.own_copy(cx.env).is_in_sync && !self.comparison.must_wait() {
+        let is_compared = !self.comparison.must_wait() && !self.comparison.is_loading();
+        if self.own_copy(cx.env).is_in_sync && is_compared {
             self.begin_takeover(cx, ticket, group);
         }
         true
@@ -368,12 +368,14 @@ impl Lossless {
                 Goal::Comparison(_)
                     if waited_ms < COMPARISON_MS && !self.copies.is_complete(cx.members) =>
                 {
+                    for node in self.unreported_members(cx.members) {
+                        self.tell(cx, node, Message::Ping);
+                    }
                     continue;
                 }
-                Goal::Comparison(group) => match self.better_copy(cx.members, cx.env) {
-                    Some(_) if cx.env.is_standalone() => Err(ErrorReply::GROUP_BETTER_COPY),
-                    Some(node) => Err(ErrorReply::lossless_better_copy(describe(node))),
-                    None => {
+                Goal::Comparison(group) => match self.check_takeover(cx.members, cx.env) {
+                    Err(refusal) => Err(refusal),
+                    Ok(()) => {
                         self.begin_takeover(cx, ticket, group);
                         continue;
                     }

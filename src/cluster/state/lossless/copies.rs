@@ -10,14 +10,18 @@ use super::switch::describe;
 use crate::NodeId;
 use crate::lossless::message::{DataCopy, Message};
 use crate::lossless::policy::DataPosition;
+use crate::lossless::record::Member;
 use crate::state::Node;
 use crate::state::env::Env;
 use crate::state::membership::Membership;
+use slotwise_foundation::resp::ErrorReply;
 
 /// For this many leases a report is valid.
 const REPORT_LEASES: i64 = 4;
 /// The best copy is logged when it has been the same for this many leases. An automatic failover takes less.
 const LOG_LEASES: i64 = 3;
+/// A node that has answered this recently during a takeover is running. The takeover pings it for longer than that.
+const RUNNING_MS: i64 = 1000;
 
 /// The copies of this node's group.
 #[derive(Default)]
@@ -68,10 +72,10 @@ impl Lossless {
         self.copies.own.position = position;
     }
 
-    /// The position in the loaded files ranks the copy, unless the recorded one is later. Without either, its number of keys does.
+    /// The position of the loaded data ranks the copy. If that is unknown, its number of keys does.
     pub fn on_files_loaded(&mut self, position: DataPosition, keys: u64) {
         let own = &mut self.copies.own;
-        own.position = own.position.max(position);
+        own.position = position;
         if own.position == DataPosition::default() {
             own.keys = keys;
         }
@@ -85,12 +89,60 @@ impl Lossless {
             is_in_sync: group.is_some()
                 && !env.observed.has_diverged
                 && !self.comparison.is_behind(),
-            ..self.copies.own
+            position: match self.comparison.is_loading() {
+                true => DataPosition::LOADING,
+                false => self.copies.own.position,
+            },
+            keys: self.copies.own.keys,
+        }
+    }
+
+    /// Whether a node of this group, which may be this one, is still loading the files that it has started with.
+    fn is_loading(&self, node: NodeId) -> bool {
+        let report = self.copies.reports.get(&node);
+        node == self.node && self.comparison.is_loading()
+            || report.is_some_and(|(copy, _)| copy.position == DataPosition::LOADING)
+    }
+
+    /// The other members of the in-sync set that describe no copy. If they are running, they are or have a serving primary.
+    pub(super) fn unreported_members(&self, members: &Membership) -> Vec<NodeId> {
+        let group = self.own_group(members).into_iter();
+        let has_copy = |member: &&Member| {
+            let status = self.status_of(member.node);
+            status.is_some_and(|status| status.identity.member == **member)
+        };
+        let in_sync = group.flat_map(|group| group.members()).filter(has_copy);
+        in_sync
+            .map(|member| member.node)
+            .filter(|node| *node != self.node && !self.copies.reports.contains_key(node))
+            .collect()
+    }
+
+    /// Refuses a takeover by this node if a running node has, or may have, writes that it lacks.
+    pub(super) fn check_takeover(&self, members: &Membership, env: &Env) -> Result<(), ErrorReply> {
+        let better = self.better_copy(members, env);
+        if self.is_loading(self.node) || better.is_some_and(|node| self.is_loading(node.id)) {
+            return Err(ErrorReply::LOSSLESS_STILL_LOADING);
+        }
+        if let Some(node) = better {
+            return Err(match env.is_standalone() {
+                true => ErrorReply::GROUP_BETTER_COPY,
+                false => ErrorReply::lossless_better_copy(describe(node)),
+            });
+        }
+        let unreported = self.unreported_members(members);
+        let is_running =
+            |node: &&Node| unreported.contains(&node.id) && self.was_heard(node.id, RUNNING_MS);
+        match others(members).find(is_running) {
+            Some(_) if self.own_copy(env).is_in_sync => Ok(()),
+            Some(_) if env.is_standalone() => Err(ErrorReply::GROUP_COMPLETE_COPY),
+            Some(node) => Err(ErrorReply::lossless_complete_copy(describe(node))),
+            None => Ok(()),
         }
     }
 
     /// The reachable node with the best copy, if that is better than this node's.
-    pub(super) fn better_copy<'a>(&self, members: &'a Membership, env: &Env) -> Option<&'a Node> {
+    fn better_copy<'a>(&self, members: &'a Membership, env: &Env) -> Option<&'a Node> {
         let own = Some(self.own_copy(env)).filter(|own| !own.is_in_sync)?;
         let reports = || {
             others(members).filter_map(|node| Some((self.copies.reports.get(&node.id)?.0, node)))
@@ -153,6 +205,7 @@ impl Lossless {
             self.better_copy(cx.members, cx.env)
                 .unwrap_or(cx.members.me())
         });
+        let best = best.filter(|node| !self.is_loading(node.id));
         let state = &mut self.copies;
         if std::mem::replace(&mut state.best, best.map(|node| node.id)) != state.best {
             state.log_ms = Some(now_ms + LOG_LEASES * lease_ms);

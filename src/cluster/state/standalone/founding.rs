@@ -26,41 +26,70 @@ pub(super) struct Founding {
     joining_until_ms: Option<i64>,
 }
 
-/// A member, with its listed address and its data.
-type Candidate = (NodeId, String, LocalData);
+/// A member that could become the first primary.
+struct Candidate {
+    node: NodeId,
+    /// Its listed address.
+    name: String,
+    data: LocalData,
+    /// It applies the stream of a server outside the group.
+    is_linked: bool,
+}
 
 /// The first primary, or why there can be none yet.
+///
+/// A server outside the group keeps acknowledging writes after a member has stopped replicating it. So no reason advises a promotion
+/// before that server has stopped, and none happens while a member still hears it.
 fn choose(members: &[Candidate]) -> Result<NodeId, String> {
     let those = |has: fn(&LocalData) -> bool| -> Vec<&Candidate> {
-        members.iter().filter(|member| has(&member.2)).collect()
+        members.iter().filter(|member| has(&member.data)).collect()
     };
-    let advice = "Send REPLICAOF NO ONE to the member whose data the group is to have";
-    if let [(_, name, _), ..] = those(|it| it.is_loading)[..] {
-        return Err(format!("{name} is loading"));
+    let advice = "Send REPLICAOF NO ONE to the member whose data the group is to have. The data of the others is then erased";
+    if let [loading, ..] = those(|data| data.is_loading)[..] {
+        return Err(format!("{} is loading", loading.name));
     }
-    let (chosen, filled) = (those(|it| it.is_chosen), those(|it| it.has_data));
-    let best = (chosen.iter()).max_by_key(|it| (it.2.has_data, it.2.offset, Reverse(it.0)));
+    if let Some(linked) = members.iter().find(|member| member.is_linked) {
+        return Err(format!(
+            "{} replicates another server, which is still running. When all members have master_link_status:up, stop that server \
+             and its Sentinels. Only then send REPLICAOF NO ONE to one member",
+            linked.name
+        ));
+    }
+    let chosen = those(|data| data.is_chosen);
+    let filled = those(|data| data.has_data);
+    let best = (chosen.iter()).max_by_key(|member| {
+        (
+            member.data.has_data,
+            member.data.offset,
+            Reverse(member.node),
+        )
+    });
     // Those that replicate have one source, so their offsets can be compared.
-    let mut followers = those(|it| it.is_replicating);
-    followers.cold_sort_by_key(|it| Reverse(it.2.offset));
+    let mut followers = those(|data| data.is_replicating);
+    followers.cold_sort_by_key(|member| Reverse(member.data.offset));
     match (best, &filled[..], &followers[..]) {
-        (Some((_, name, data)), ..) if data.is_replicating => {
-            Err(format!("{name} is being promoted"))
+        (Some(best), ..) if best.data.is_replicating => {
+            Err(format!("{} is being promoted", best.name))
         }
-        (Some((_, name, data)), [(_, other, _), ..], _) if !data.has_data => Err(format!(
-            "{name} is empty, and would erase the data of {other}. {advice}"
+        (Some(best), [other, ..], _) if !best.data.has_data => Err(format!(
+            "{} is empty, and would erase the data of {}. {advice}",
+            best.name, other.name
         )),
-        (Some((_, name, data)), _, [(_, other, newer), ..]) if newer.offset > data.offset => {
-            Err(format!(
-                "{other} has newer data than {name}. Stop the server that it replicates, and send it REPLICAOF NO ONE"
-            ))
-        }
-        (Some((node, ..)), ..) | (None, [(node, ..)], []) => Ok(*node),
-        (None, _, [(_, name, _), ..]) => Err(format!("{name} replicates another server. {advice}")),
-        (None, [(_, one, _), (_, other, _), ..], []) => {
-            Err(format!("both {one} and {other} have data. {advice}"))
-        }
-        (None, [], []) => Ok(members.iter().map(|it| it.0).min().unwrap_or_default()),
+        (Some(best), _, [newer, ..]) if newer.data.offset > best.data.offset => Err(format!(
+            "{0} has newer data than {1}. Make sure that the server that it replicates has stopped, and then send REPLICAOF NO ONE to {0}",
+            newer.name, best.name
+        )),
+        (Some(only), ..) | (None, [only], []) => Ok(only.node),
+        (None, _, [newest, ..]) => Err(format!(
+            "{} replicates another server, but is not connected to it. If the members have its data and it has stopped for good, \
+             send REPLICAOF NO ONE to that member",
+            newest.name
+        )),
+        (None, [one, other, ..], []) => Err(format!(
+            "both {} and {} have data. {advice}",
+            one.name, other.name
+        )),
+        (None, [], []) => Ok((members.iter().map(|member| member.node).min()).unwrap_or_default()),
     }
 }
 
@@ -70,10 +99,18 @@ impl Cluster {
         self.is_lossless() || self.me().is_replica() || self.owner(0).is_some()
     }
 
-    /// Permits REPLICAOF until the group is founded. With NO ONE, this member is chosen as the first primary.
-    pub fn on_replica_of(&mut self, is_no_one: bool) -> Result<(), ErrorReply> {
+    /// Permits REPLICAOF until the group is founded. With NO ONE, this member is chosen as the first primary, unless it
+    /// still reaches the server that it replicates.
+    pub fn on_replica_of(
+        &mut self,
+        is_no_one: bool,
+        reaches_source: bool,
+    ) -> Result<(), ErrorReply> {
         if self.is_founded() {
             return Err(ErrorReply::GROUP_ROLE);
+        }
+        if is_no_one && reaches_source {
+            return Err(ErrorReply::GROUP_SOURCE_RUNS);
         }
         self.standalone.data.is_chosen = is_no_one;
         Ok(())
@@ -87,16 +124,22 @@ impl Cluster {
                 return Err(self.absence(member).unwrap_or_default());
             };
             let id = self.members.nodes[key].id;
-            let data = match key == self.members.myself {
-                true => Some(self.standalone.data),
-                false => self.recent_report(id).map(|report| report.data),
+            let report = match key == self.members.myself {
+                true => Some(self.presence(group)),
+                false => self.recent_report(id).cloned(),
             };
-            if let Some((_, other, _)) = candidates.iter().find(|it| it.0 == id) {
+            if let Some(other) = candidates.iter().find(|other| other.node == id) {
                 let name = self.describe(member);
-                return Err(format!("{other} and {name} are the same server"));
+                return Err(format!("{} and {name} are the same server", other.name));
             }
-            let data = data.ok_or_else(|| format!("{member} has not met this member yet"))?;
-            candidates.push((id, member.to_string(), data));
+            let report = report.ok_or_else(|| format!("{member} has not met this member yet"))?;
+            candidates.push(Candidate {
+                node: id,
+                name: member.to_string(),
+                data: report.data,
+                // A member that has already joined the group is linked to its primary.
+                is_linked: report.is_linked && !self.members.nodes[key].is_replica(),
+            });
         }
         Ok(candidates)
     }
@@ -129,8 +172,9 @@ impl Cluster {
         let candidates = self.candidates(group)?;
         if self.is_lossless() {
             return Err(
-                "its primary is at none of the listed addresses. If it is running, give it the new list. If it is lost, send \
-                 SENTINEL FAILOVER <name> TAKEOVER to the Sentinel port of the member with the most data"
+                "its primary is at none of the listed addresses. If it is running, give it the new list. If it is stopped and lost \
+                 for good, send SENTINEL FAILOVER <name> TAKEOVER to the Sentinel port of the member with the most data, which can \
+                 lose writes"
                     .to_owned(),
             );
         }
@@ -165,7 +209,7 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// Each word describes a member: it has `d`ata, is `c`hosen, `r`eplicates, is `l`oading, or has `n`ewer data.
+    /// Each word describes a member: it has `d`ata, is `c`hosen, `r`eplicates, is `l`oading, has a link that is `u`p, or has `n`ewer data.
     fn first_primary(words: [&str; 3]) -> Result<char, String> {
         let members = words.iter().zip(b'a'..).map(|(word, name)| {
             let data = LocalData {
@@ -175,7 +219,12 @@ mod tests {
                 is_loading: word.contains('l'),
                 offset: word.contains('n').into(),
             };
-            (NodeId([name; 40]), char::from(name).to_string(), data)
+            Candidate {
+                node: NodeId([name; 40]),
+                name: char::from(name).to_string(),
+                data,
+                is_linked: word.contains('u'),
+            }
         });
         choose(&members.collect::<Vec<_>>()).map(|node| char::from(node.0[0]))
     }
@@ -198,6 +247,10 @@ mod tests {
             (["d", "r", ""], "b replicates another server"),
             (["c", "", "d"], "a is empty, and would erase the data of c"),
             (["dc", "dr", "drn"], "c has newer data than a"),
+            (
+                ["dc", "dr", "dru"],
+                "c replicates another server, which is still running",
+            ),
             (["dcr", "dr", "dr"], "a is being promoted"),
         ] {
             let reason = first_primary(members).expect_err(obstacle);
