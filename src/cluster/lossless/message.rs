@@ -11,6 +11,7 @@ use super::record::{Identity, Incarnation, Member, Record, Version, encode};
 use super::report::Report;
 use crate::NodeId;
 use crate::packet::{self, ModuleMessage};
+use crate::standalone::Profile;
 
 /// The module ID in the packet.
 const MODULE: [u8; 8] = *b"slotwise";
@@ -191,4 +192,6 @@ pub(crate) enum Message {
     Replace {
         epoch: u64,
     },
+    /// Between the members of a standalone group, ten times a second.
+    Profile(Profile),
 }

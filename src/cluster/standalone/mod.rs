@@ -2,12 +2,15 @@
 //! (docs/internals/design/failover.md). `state/standalone.rs` forms the group.
 //!
 //! - `greeting.rs`: the credentials and the member list with which a link of the bus begins
+//! - `profile.rs`: what a member reports about its configuration
 //! - `view.rs`: the group as one member sees it
 
 mod greeting;
+mod profile;
 mod view;
 
 pub use greeting::Greeting;
+pub use profile::{COMPARED_SETTINGS, ClientPorts, Difference, Profile, USERS, differences};
 pub use view::{GroupView, HostPort, MemberView};
 
 use slotwise_foundation::config::MemberAddress;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::{ClientPorts, Difference};
 use crate::NodeId;
 
 /// An address for clients.
@@ -27,8 +28,12 @@ impl fmt::Display for HostPort {
 pub struct MemberView {
     /// `None` for a listed address at which no member is known, and for a primary outside the group.
     pub id: Option<NodeId>,
-    /// Where clients reach it.
+    /// Where clients reach it that use the same transport as this member.
     pub address: HostPort,
+    /// Its ports for clients with and without TLS, as far as they are known.
+    pub ports: ClientPorts,
+    /// Its Sentinel port refuses clients without TLS.
+    pub requires_tls: bool,
     /// Its Sentinel port; 0 until it has been heard.
     pub sentinel_port: u16,
     /// It is this server.
@@ -70,6 +75,8 @@ pub struct GroupView {
     pub reason: Option<String>,
     /// While the group has no serving primary: the reachable member with the most data.
     pub best_copy: Option<HostPort>,
+    /// The settings in which the members that are up differ.
+    pub differences: Vec<Difference>,
     /// After how many milliseconds of silence a primary is replaced.
     pub down_after_ms: i64,
     /// `cluster-manual-failover-timeout`.
@@ -77,6 +84,23 @@ pub struct GroupView {
 }
 
 impl GroupView {
+    /// The group for clients with or without TLS. A server that has no port for them counts as unknown, so they are not sent to it.
+    pub fn for_clients(&self, tls: bool) -> GroupView {
+        let mut view = self.clone();
+        view.source.take_if(|source| source.ports.of(tls) == 0);
+        for member in &mut view.members {
+            member.address.port = member.ports.of(tls);
+            if member.address.port == 0 {
+                member.id = None;
+                member.is_primary = false;
+            }
+            if member.address.port == 0 || member.requires_tls && !tls {
+                member.sentinel_port = 0;
+            }
+        }
+        view
+    }
+
     /// The server to which clients are sent.
     pub fn primary(&self) -> Option<&MemberView> {
         let own = self.members.iter().find(|member| member.is_primary);

@@ -41,12 +41,9 @@ impl DiscoveryBoot {
     /// The error says why the server cannot start.
     pub fn new(config: &Config) -> Result<Self, String> {
         let port = config.sentinel_port().unwrap_or_default();
-        let mut listeners: Vec<Listener> = listen_bus(config, port).map_err(|error| {
+        let listeners: Vec<Listener> = listen_bus(config, port).map_err(|error| {
             format!("{error} Failed listening on port {port} ('group-sentinel-port'), aborting.")
         })?;
-        for listener in &mut listeners {
-            listener.tls = config.tls_replication;
-        }
         let failed = |error| format!("Can't serve the Sentinel port: {error}");
         let poll = Poll::new().map_err(failed)?;
         let waker = Waker::new(poll.registry(), Token(OWN_TOKENS)).map_err(failed)?;

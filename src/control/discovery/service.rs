@@ -1,5 +1,8 @@
 //! The thread of a member's Sentinel port, and its commands. It has the server's users. Any of them may ask where the members are, and
 //! those who may run FAILOVER may send SENTINEL FAILOVER.
+//!
+//! A client reaches the members with the transport that it uses here. So each gets the ports for its own transport, which lets
+//! applications move to TLS and back independently of the members.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,12 +14,13 @@ use mio::Poll;
 use super::{FailoverRequest, Update};
 use crate::context::{Context, Waker};
 use crate::listen::Listener;
-use crate::sentinel::{Port, Service};
+use crate::sentinel::{Port, Service, Transport};
 use slotwise_cluster::standalone::GroupView;
 use slotwise_dispatch::client::{Client, Step};
 use slotwise_dispatch::spec::Flags;
 use slotwise_dispatch::table::{Registered, commands};
 use slotwise_dispatch::{admit, permit};
+use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_sentinel::member::{self, Query};
@@ -77,8 +81,36 @@ impl Start {
     }
 }
 
+/// The group as each kind of client sees it.
+struct Views {
+    plain: GroupView,
+    tls: GroupView,
+}
+
+impl Views {
+    fn new(view: &GroupView) -> Self {
+        Views {
+            plain: view.for_clients(false),
+            tls: view.for_clients(true),
+        }
+    }
+
+    fn of(&self, tls: bool) -> &GroupView {
+        if tls { &self.tls } else { &self.plain }
+    }
+}
+
+/// The port requires TLS if the members use it. Otherwise it offers TLS while the member has a TLS port.
+fn transport(config: &Config) -> Transport {
+    match (config.tls_replication, config.tls_port) {
+        (true, _) => Transport::Tls,
+        (false, 0) => Transport::Plaintext,
+        (false, _) => Transport::Either,
+    }
+}
+
 struct Member {
-    view: Arc<GroupView>,
+    views: Views,
     requests: Sender<FailoverRequest>,
     control: Waker,
     /// The clients that have asked for a failover, each with the outcome once it is known.
@@ -98,7 +130,7 @@ pub(super) fn run(
         return;
     };
     let mut member = Member {
-        view,
+        views: Views::new(&view),
         requests,
         control: start.control,
         failovers: HashMap::new(),
@@ -111,6 +143,7 @@ pub(super) fn run(
 
 impl Member {
     fn serve(&mut self, port: &mut Port, inbox: &Receiver<Update>) -> std::io::Result<()> {
+        port.set_transport(transport(&port.config));
         loop {
             port.wait(Duration::from_secs(1))?;
             loop {
@@ -129,13 +162,18 @@ impl Member {
         match update {
             Update::Start(_) => {}
             Update::State(view, config, users) => {
-                for (channel, text) in member::events(&self.view, &view) {
-                    if channel == "+switch-master" {
-                        log::info!("{channel} {text}");
+                port.set_transport(transport(&config));
+                let views = Views::new(&view);
+                for tls in [false, true] {
+                    for (channel, text) in member::events(self.views.of(tls), views.of(tls)) {
+                        if channel == "+switch-master" && tls == config.tls_replication {
+                            log::info!("{channel} {text}");
+                        }
+                        (port.clients).publish_to(channel, &text, |client| client.tls == tls);
                     }
-                    port.clients.publish(channel, &text);
                 }
-                (self.view, port.config) = (view, config);
+                self.views = views;
+                port.config = config;
                 if !Arc::ptr_eq(&port.users, &users) {
                     port.clients.close_without_user(&users);
                     port.users = users;
@@ -156,7 +194,7 @@ impl Member {
         if client.subscribed && !client.resp3 {
             return Err(ErrorReply::subscribed("sentinel"));
         }
-        match Query::parse(args, &self.view)? {
+        match Query::parse(args, self.views.of(client.tls))? {
             Query::Failover { .. } if !client.authenticated => Err(ErrorReply::NO_AUTH),
             Query::Failover { .. } if !may_fail_over(&client.user) => {
                 Err(ErrorReply::GROUP_FAILOVER_DENIED)
@@ -217,11 +255,12 @@ impl Service for Member {
         args: &Args<'_>,
         reply: &mut Reply<'_>,
     ) -> Result<Step, ErrorReply> {
+        let view = self.views.of(client.tls);
         if args.is(0, "SENTINEL") {
             let outcome = self.failovers.remove(&client.id).flatten();
             let query = self.query(port, client, args)?;
             outcome.transpose()?;
-            return query.answer(args, &self.view, reply).map(|()| Step::Done);
+            return query.answer(args, view, reply).map(|()| Step::Done);
         }
         let command = find(args)?;
         if !SERVED.contains(&command.name.as_str()) {
@@ -233,12 +272,12 @@ impl Service for Member {
             .map_err(|refusal| refusal.into_reply(&client.user, command))?;
         port.count(command, client);
         match command.name.as_str() {
-            "info" => port.info(args, &member::info(&self.view), reply),
+            "info" => port.info(args, &member::info(view), reply),
             "role" => {
                 reply.array(2);
                 reply.bulk(b"sentinel");
                 reply.array(1);
-                reply.bulk(self.view.name.as_bytes());
+                reply.bulk(view.name.as_bytes());
             }
             _ => return port.run_handler(command, client, args, reply),
         }

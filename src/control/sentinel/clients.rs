@@ -79,12 +79,19 @@ impl Clients {
 
     /// Sends an event to all its subscribers.
     pub fn publish(&mut self, channel: &str, text: &str) {
+        self.publish_to(channel, text, |_| true);
+    }
+
+    /// Sends an event to those of its subscribers that `is_meant` selects.
+    pub fn publish_to(&mut self, channel: &str, text: &str, is_meant: impl Fn(&Client) -> bool) {
         let publication = Publication::new(Topic::Channel, channel.as_bytes(), text.as_bytes());
         let mut receivers = Vec::new();
         self.subscribers
             .subscribers(Topic::Channel, channel.as_bytes(), &mut receivers);
         for token in receivers.drain(..) {
-            if let Some(served) = self.open.get_mut(&token) {
+            if let Some(served) = self.open.get_mut(&token)
+                && is_meant(&served.client)
+            {
                 let bytes = publication.message().bytes(served.client.resp3);
                 served.link.output.extend(bytes);
             }
@@ -96,7 +103,9 @@ impl Clients {
             self.subscribers
                 .subscribers(Topic::Pattern, &pattern, &mut receivers);
             for token in receivers.drain(..) {
-                if let Some(served) = self.open.get_mut(&token) {
+                if let Some(served) = self.open.get_mut(&token)
+                    && is_meant(&served.client)
+                {
                     served
                         .link
                         .output
@@ -184,6 +193,7 @@ impl Served {
             }
             io::Error::other(failure.to_string())
         })?;
+        self.client.tls = self.link.uses_tls() == Some(true);
         counters.bytes_in.add(count as u64);
         if self.link.input.len() > REQUEST_MAX {
             counters.input_limit_closed.add(1);

@@ -15,5 +15,5 @@ mod servers;
 
 pub use file::SentinelFile;
 pub use outside::sentinel_surroundings;
-pub(super) use port::{OWN_TOKENS, Port, Service};
+pub(super) use port::{OWN_TOKENS, Port, Service, Transport};
 pub use process::{SentinelParts, SentinelProcess};

@@ -33,6 +33,21 @@ const CLIENTS_FROM: usize = 1 << 16;
 /// The tokens from here on belong to the owner of the port.
 pub(crate) const OWN_TOKENS: usize = 1 << 40;
 
+/// The clients that a port accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Plaintext,
+    Tls,
+    /// Each client chooses.
+    Either,
+}
+
+impl Transport {
+    fn of(tls: bool) -> Self {
+        if tls { Self::Tls } else { Self::Plaintext }
+    }
+}
+
 /// What answers the requests of a port.
 pub(crate) trait Service {
     /// Whether a request cannot be answered yet. It is tried again after [`Port::retry_deferred`].
@@ -68,6 +83,8 @@ pub(crate) struct Port {
     pub stops: bool,
     pub poll: Poll,
     listeners: Vec<Listener>,
+    /// If set, this replaces the transports of the listeners.
+    transport: Option<Transport>,
     events: Events,
     /// Clients that may have unread input.
     readable: BTreeSet<usize>,
@@ -100,6 +117,7 @@ impl Port {
             stops: false,
             poll,
             listeners,
+            transport: None,
             events: Events::with_capacity(EVENTS_MAX),
             readable: BTreeSet::new(),
             next_token: CLIENTS_FROM,
@@ -143,6 +161,20 @@ impl Port {
         self.readable.extend(deferred.map(|it| *it.0));
     }
 
+    /// Sets the transport of all listeners, and closes the connections that it no longer allows.
+    pub fn set_transport(&mut self, transport: Transport) {
+        if self.transport.replace(transport) == Some(transport) || transport == Transport::Either {
+            return;
+        }
+        let others: Vec<usize> = (self.clients.open.iter())
+            .filter(|(_, served)| served.link.uses_tls().map(Transport::of) != Some(transport))
+            .map(|(token, _)| *token)
+            .collect();
+        for token in others {
+            self.clients.remove(token);
+        }
+    }
+
     /// Applies `timeout`.
     pub fn close_idle(&mut self) {
         if self.config.timeout_seconds > 0 {
@@ -181,17 +213,24 @@ impl Port {
         let Some(listener) = self.listeners.get(token) else {
             return;
         };
-        let (unix, tls) = (listener.unix, listener.tls);
+        let unix = listener.unix;
+        let transport = self.transport.unwrap_or(Transport::of(listener.tls));
         while let Ok((socket, _)) = SockRef::from(&self.listeners[token].fd).accept() {
             let connected = self.clients.open.len() as u64;
-            self.add_client(socket, Some(connected), unix, tls);
+            self.add_client(socket, Some(connected), unix, transport);
         }
     }
 
     /// Serves a new connection, unless `maxclients` or protected mode refuses it.
-    pub fn add_client(&mut self, socket: Socket, connected: Option<u64>, unix: bool, tls: bool) {
+    pub fn add_client(
+        &mut self,
+        socket: Socket,
+        connected: Option<u64>,
+        unix: bool,
+        transport: Transport,
+    ) {
         if let Some(text) = refusal(&self.config, &self.users, connected, &socket, unix) {
-            if !tls {
+            if transport != Transport::Tls {
                 refuse(&socket, text);
             }
             self.server.observatory.core(0).refused.add(1);
@@ -204,14 +243,23 @@ impl Port {
         let client = Client::new(id, peer, local, unix, fd, now_ms, &self.users);
         self.next_token += 1;
         let registry = self.poll.registry();
-        let context = self.server.tls.get().filter(|_| tls);
+        let context = self
+            .server
+            .tls
+            .get()
+            .filter(|_| transport != Transport::Plaintext);
         let handshake = context.map(|it| Handshake::of_server(it.clients.clone()));
         let link = match handshake.transpose() {
             Ok(handshake) => Polled::new(socket, handshake, registry, Token(self.next_token)),
             Err(failure) => return log::warn!("Accepting client connection: {failure}"),
         };
         match link {
-            Ok(link) => self.clients.add(self.next_token, link, client),
+            Ok(mut link) => {
+                if transport == Transport::Either {
+                    link.make_tls_optional();
+                }
+                self.clients.add(self.next_token, link, client);
+            }
             Err(error) => log::warn!("Accepting client connection: {error}"),
         }
     }

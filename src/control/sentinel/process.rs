@@ -22,7 +22,7 @@ use slotwise_shard::observe::Shown;
 
 use super::file::SentinelFile;
 use super::monitor::Monitor;
-use super::port::{OWN_TOKENS, Port};
+use super::port::{OWN_TOKENS, Port, Transport};
 use super::servers::{Event, Servers};
 
 /// Everything a Sentinel's process is made of at start.
@@ -119,8 +119,12 @@ impl SentinelProcess {
                 }
                 self.certificates.look();
                 for connection in self.port.server.window.take_connections() {
-                    self.port
-                        .add_client(Socket::from(connection), None, true, false);
+                    self.port.add_client(
+                        Socket::from(connection),
+                        None,
+                        true,
+                        Transport::Plaintext,
+                    );
                 }
                 self.update_window();
                 next_tick =

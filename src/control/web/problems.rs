@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Value as Json, json};
 
 use slotwise_cluster::rebalance::message::{State, Status as RebalanceStatus};
-use slotwise_cluster::standalone::GroupView;
+use slotwise_cluster::standalone::{GroupView, USERS};
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::config::Config;
@@ -193,8 +193,8 @@ impl Problems {
         } else if is_down && count("cluster_slots_pfail") > 0 {
             (
                 "this node cannot reach a majority of the primaries".to_owned(),
-                "Check the other nodes and the network, including the cluster bus port. If the majority is lost for good, \
-                 run CLUSTER FAILOVER TAKEOVER on the replicas of the lost primaries.",
+                "Check the other nodes and the network, including the cluster bus port. If the majority is stopped and lost \
+                 for good, run CLUSTER FAILOVER TAKEOVER on the replicas of the lost primaries: it can lose writes.",
             )
         } else if unassigned > 0 {
             (
@@ -225,8 +225,8 @@ impl Problems {
             GroupState::Forming if view.source.is_some() => self.add(
                 Warning,
                 outage,
-                "This member still replicates a server outside the group. To finish the move, stop the writes there, and send \
-                 REPLICAOF NO ONE to one member.",
+                "This member still replicates a server outside the group. To finish the move, wait until all members have its data, \
+                 and stop that server and its Sentinels. Only then send REPLICAOF NO ONE to one member.",
             ),
             GroupState::Forming => self.add(
                 Critical,
@@ -238,8 +238,9 @@ impl Problems {
                 self.symptom(
                     Critical,
                     outage,
-                    "Start the missing members and check the network, including the bus port. The last resort is SENTINEL \
-                     FAILOVER <name> TAKEOVER on the Sentinel port of the member with the best copy: it can lose writes.",
+                    "Start the missing members and check the network, including the bus port. Only if they are stopped and lost for \
+                     good, send SENTINEL FAILOVER <name> TAKEOVER to the Sentinel port of the member with the best copy: it can lose \
+                     writes.",
                 );
                 if let Some(address) = &view.best_copy {
                     self.symptom(
@@ -262,6 +263,31 @@ impl Problems {
             }
         }
         self.check_health(info, "member");
+        self.check_differences(view);
+    }
+
+    fn check_differences(&mut self, view: &GroupView) {
+        for difference in &view.differences {
+            let values: Vec<String> = (difference.values.iter())
+                .map(|(address, value)| format!("{address} has {value}"))
+                .collect();
+            let remedy = match difference.setting {
+                USERS => {
+                    "A failover would change who can log in. Compare ACL LIST and ACL ROLES on the members, and their ACL files and \
+                     passwords."
+                }
+                _ => {
+                    "A failover would change how the group keeps its data. Give all members the same value, with CONFIG SET and in \
+                     their configuration files."
+                }
+            };
+            let (setting, values) = (difference.setting, values.join(", "));
+            self.add(
+                Warning,
+                format!("The members differ in {setting}: {values}."),
+                remedy,
+            );
+        }
     }
 
     fn check_failure_domains(&mut self, info: &LosslessInfo<'_>, is_group: bool) {
@@ -409,7 +435,8 @@ impl Problems {
             (_, Some(reason)) => self.symptom(
                 Critical,
                 format!("This node cannot serve its slots: {reason}."),
-                "Start the missing nodes and check the network. CLUSTER FAILOVER TAKEOVER is the last resort: it can lose writes.",
+                "Start the missing nodes and check the network. Use CLUSTER FAILOVER TAKEOVER only if they are stopped and lost for \
+                 good: it can lose writes.",
             ),
             _ if info.count("in_sync") == Some(0) => self.symptom(
                 Warning,
@@ -422,7 +449,8 @@ impl Problems {
             self.symptom(
                 Critical,
                 format!("The best reachable copy of this group's data is on {node}."),
-                "Start all nodes of the group. If its slots stay down, run CLUSTER FAILOVER TAKEOVER on the node that is named then.",
+                "Start all nodes of the group. If its slots stay down, and the missing nodes are stopped and lost for good, run \
+                 CLUSTER FAILOVER TAKEOVER on the node that is named then: it can lose writes.",
             );
         }
         self.check_health(info, "node");

@@ -162,7 +162,16 @@ impl Config {
                 names.push(one.name);
             }
         }
-        let config = Config::from_values(values, self.renamed_commands.clone());
+        let mut config = Config::from_values(values, self.renamed_commands.clone());
+        if let Some(port) = self.sentinel_port().filter(|_| self.is_group())
+            && config.sentinel_port() != Some(port)
+        {
+            config = config.with_sentinel_port(port);
+            warnings.push(format!(
+                "The Sentinel port stays {port}, where applications look for it. Add 'group-sentinel-port {port}' to the \
+                 configuration file, or run CONFIG REWRITE, so that it does not move at the next startup."
+            ));
+        }
         for name in &names {
             let checked = config.check_dependent_range(name);
             checked.map_err(|reason| SetError::failed(name, reason))?;
@@ -175,6 +184,14 @@ impl Config {
             names,
             warnings,
         })
+    }
+
+    /// The same configuration with a Sentinel port that no longer depends on the client port.
+    fn with_sentinel_port(&self, port: u16) -> Config {
+        let mut values = self.values().to_vec();
+        values[directive::find(b"group-sentinel-port").expect("the table has it")] =
+            Value::Number(port.into());
+        Config::from_values(values, self.renamed_commands.clone())
     }
 
     /// The same configuration without `requirepass`.

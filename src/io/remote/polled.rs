@@ -21,8 +21,13 @@ pub enum Input {
     Ended,
 }
 
+/// The first byte of a TLS client, which is the type of a handshake record. No RESP request begins with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
 enum Tls {
     Off,
+    /// The first byte of the client decides.
+    Optional(Box<Handshake>),
     Handshake(Box<Handshake>),
     Established(Box<Channel>),
 }
@@ -60,6 +65,23 @@ impl Polled {
         })
     }
 
+    /// Lets an accepted connection go without its handshake, if the client begins with plaintext.
+    pub fn make_tls_optional(&mut self) {
+        self.tls = match std::mem::replace(&mut self.tls, Tls::Off) {
+            Tls::Handshake(handshake) => Tls::Optional(handshake),
+            other => other,
+        };
+    }
+
+    /// Whether the connection uses TLS; `None` while that depends on the client's first byte.
+    pub fn uses_tls(&self) -> Option<bool> {
+        match self.tls {
+            Tls::Off => Some(false),
+            Tls::Optional(_) => None,
+            Tls::Handshake(_) | Tls::Established(_) => Some(true),
+        }
+    }
+
     /// Queues the first message of a TLS client.
     pub fn start_handshake(&mut self) -> Result<(), Failure> {
         self.decrypt(&mut []).map(drop)
@@ -67,7 +89,7 @@ impl Polled {
 
     /// Whether the handshake is over, or there is none.
     pub fn is_established(&self) -> bool {
-        !matches!(self.tls, Tls::Handshake(_))
+        !matches!(self.tls, Tls::Optional(_) | Tls::Handshake(_))
     }
 
     /// The number of bytes that wait to be sent.
@@ -98,6 +120,16 @@ impl Polled {
     fn decrypt(&mut self, bytes: &mut [u8]) -> Result<bool, Failure> {
         match &mut self.tls {
             Tls::Off => self.input.extend_from_slice(bytes),
+            Tls::Optional(_) => {
+                if bytes.first() == Some(&HANDSHAKE_RECORD)
+                    && let Tls::Optional(handshake) = std::mem::replace(&mut self.tls, Tls::Off)
+                {
+                    self.tls = Tls::Handshake(handshake);
+                } else {
+                    self.tls = Tls::Off;
+                }
+                return self.decrypt(bytes);
+            }
             Tls::Established(channel) => {
                 let opened = channel.open(bytes);
                 self.input.extend(opened.parts().concat());

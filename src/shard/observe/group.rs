@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use slotwise_cluster::standalone::GroupView;
+use slotwise_cluster::standalone::{COMPARED_SETTINGS, GroupView};
 use slotwise_foundation::base::clock::boot_ms;
 
 use super::info::Facts;
@@ -82,6 +82,12 @@ impl GroupStatus {
             let is_current = u64::from(state == GroupState::of(&view));
             metrics.line("", &[("state", state.name())], Count(is_current));
         }
+        let help = "1 if the members that answer differ in this setting";
+        metrics.begin([PREFIX, "difference"], Gauge.word(), [help, ""]);
+        for setting in COMPARED_SETTINGS {
+            let differs = (view.differences.iter()).any(|difference| difference.setting == setting);
+            metrics.line("", &[("setting", setting)], Count(u64::from(differs)));
+        }
         let up = || view.members.iter().filter(|it| it.is_up);
         let in_sync = up().filter(|it| it.is_in_sync).count();
         let is_in_sync = view.myself().is_some_and(|it| it.is_in_sync);
@@ -143,6 +149,16 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
             format_args!(
                 "host={host},port={port},role={role},up={up},in_sync={in_sync},offset={offset}"
             ),
+        );
+    }
+    lines.put("group_differences", view.differences.len());
+    for (number, difference) in view.differences.iter().enumerate() {
+        let values: String = (difference.values.iter())
+            .map(|(address, value)| format!(",{address}={value}"))
+            .collect();
+        lines.put(
+            &format!("group_difference{number}"),
+            format_args!("setting={}{values}", difference.setting),
         );
     }
 }

@@ -49,6 +49,7 @@ FAULTS = {
     "SlotwiseGroupMemberDown": {"slotwise_group_members_up": "2"},
     "SlotwiseGroupSingleCopy": {"slotwise_group_members_in_sync": "1"},
     "SlotwiseGroupMemberNotInSync": {"slotwise_group_in_sync": "0"},
+    "SlotwiseGroupMembersDiffer": {"slotwise_group_difference": "1"},
     "SlotwiseLosslessNotOn": {"slotwise_lossless_starting": "1"},
     "SlotwiseLosslessUnavailable": {"slotwise_lossless_unavailable": "1"},
     "SlotwiseLosslessSingleCopy": {"slotwise_lossless_single_copy_groups": "1"},
@@ -125,7 +126,7 @@ def healthy(servers, clusters):
         """Only the group's own metrics, since its members share one host."""
         for member in members:
             found = {series: value for series, value in scrape("member", member.port).items() if series.startswith("slotwise_group_")}
-            if sorted(found.values()) == [0, 0, 1, 1, 1, 3, 3, 3]:  # the primary, with all members in sync
+            if sorted(found.values()) == [*[0] * 8, 1, 1, 1, 3, 3, 3]:  # the primary, with all members in sync and no differences
                 return found
         return None
 
@@ -333,6 +334,9 @@ def test_a_lossless_replica_without_a_full_sync_raises_its_alert(clusters, fires
 
 def test_the_faults_of_a_group_raise_their_alerts(servers, fires):
     primary, first, second = start_group_sites(servers)
+    ask(first.server, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    primary.wait_for_problem("warning", "The members differ")
+    fires(primary.port, "GroupMembersDiffer")
     kill(first.server)
     fires(primary.port, "GroupMemberDown", slotwise_group_members_up=2, slotwise_group_members_in_sync=2)
     kill(second.server)

@@ -4,6 +4,7 @@
 use super::Lossless;
 use crate::NodeId;
 use crate::lossless::message::Presence;
+use crate::standalone::Profile;
 use crate::state::Cluster;
 use crate::state::commands::FORGET_MS;
 use crate::state::env::Env;
@@ -24,6 +25,8 @@ pub(super) enum Request {
     Forget(NodeId),
     /// A member of a standalone group has reported.
     NotePresence(NodeId, Presence),
+    /// It has sent its profile.
+    NoteProfile(NodeId, Profile),
     /// A member asks this one to replace the primary of this epoch.
     ReplacePrimary(u64),
 }
@@ -78,6 +81,7 @@ impl Cluster {
                     self.with_jobs(self.env.now_ms, |jobs, cx| jobs.forget_copies_in(cx, slot))
                 }
                 Request::NotePresence(node, presence) => self.on_presence(node, presence),
+                Request::NoteProfile(node, profile) => self.on_profile(node, profile),
                 Request::ReplacePrimary(epoch) => self.on_replace(epoch),
                 Request::Forget(node) => {
                     if let Some(key) = self.members.nodes.find(&node)

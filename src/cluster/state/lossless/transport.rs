@@ -136,7 +136,10 @@ impl Lossless {
                 if is_same_generation
                     || matches!(
                         message,
-                        Message::Status(_) | Message::Report(_) | Message::Presence(_)
+                        Message::Status(_)
+                            | Message::Report(_)
+                            | Message::Presence(_)
+                            | Message::Profile(_)
                     ) =>
             {
                 self.dispatch(cx, sender, message);
@@ -216,6 +219,7 @@ impl Lossless {
             } => self.on_position(cx, member, position, is_from_files),
             Message::Copy(copy) => self.copies.on_report(sender, copy, self.clock.now_ms),
             Message::Presence(presence) => cx.request(Request::NotePresence(sender, presence)),
+            Message::Profile(profile) => cx.request(Request::NoteProfile(sender, profile)),
             Message::Replace { epoch } => cx.request(Request::ReplacePrimary(epoch)),
             Message::Ping => self.tell(cx, sender, Message::Pong),
             Message::Propose { proposal, relay } => self.on_proposal(cx, proposal, relay),

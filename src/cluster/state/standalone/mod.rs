@@ -5,10 +5,12 @@
 //! the list stays a member while the record names it.
 //!
 //! - `founding.rs`: the choice of the first primary
+//! - `profiles.rs`: what the members report about their configuration, and their ports for clients
 //! - `roster.rs`: which node answers at which listed address
 //! - `view.rs`: the group as this member describes it
 
 mod founding;
+mod profiles;
 mod roster;
 mod view;
 
@@ -37,6 +39,7 @@ pub(super) struct Standalone {
     refusals: BTreeMap<(String, u16), roster::Refusal>,
     /// The last report of each other member, and its time.
     reports: BTreeMap<NodeId, (Presence, i64)>,
+    profiles: BTreeMap<NodeId, profiles::Reported>,
     /// Some member has another list, and that has been logged.
     has_other_lists: bool,
     data: LocalData,
@@ -72,6 +75,7 @@ impl Cluster {
         let presence = self.presence(&group);
         self.compare_lists(presence.member_list);
         self.with_lossless(|it, cx| it.tell_each(cx, Message::Presence(presence)));
+        self.exchange_profiles();
         self.adopt_listed_ports(&group);
         self.meet_missing_members(&group);
         self.ping_new_members(&group);
@@ -157,6 +161,10 @@ impl Cluster {
     /// SENTINEL FAILOVER with TAKEOVER: this member becomes the primary, even if it lacks writes. The outcome has a ticket.
     pub fn take_over_group(&mut self, now_ms: i64) -> Result<(), ErrorReply> {
         self.env.now_ms = now_ms;
+        let mut listed = self.group().into_iter().flat_map(|group| &group.members);
+        if let Some(refusal) = listed.find_map(|member| self.refusal_by(member)) {
+            return Err(ErrorReply::group_takeover_refused(&refusal));
+        }
         match self.with_lossless(|it, cx| it.record_takeover(cx)) {
             true => Ok(()),
             false => Err(ErrorReply::GROUP_NO_TAKEOVER),

@@ -3,7 +3,7 @@
 use super::without_code;
 use crate::lossless::policy::Policy;
 use crate::lossless::record::Group;
-use crate::standalone::{GroupSettings, GroupView, HostPort, MemberView};
+use crate::standalone::{ClientPorts, GroupSettings, GroupView, HostPort, MemberView, differences};
 use crate::state::{Cluster, NodeKey};
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_foundation::resp::ErrorReply;
@@ -40,19 +40,29 @@ impl Cluster {
                 (node.address.ip.to_string(), port)
             }
         };
+        let tls = self.env.settings.tls;
+        let uses_tls = (self.profile_of(node.id)).map_or(tls, |profile| profile.uses_tls);
+        let mut ports = self.ports_of(key, group);
+        // An announced port is for the transport that the member uses itself. It is outdated if it is still the plaintext port.
+        let announced_port = report.announced_port;
+        if ![0, ports.of(uses_tls), ports.plain].contains(&announced_port) {
+            ports = ClientPorts::default().with(uses_tls, announced_port);
+        }
         let is_up = node.is_myself()
             || self.recent_report(node.id).is_some() && self.members.has_link_from(node.id);
         let address = HostPort {
             host: Some(report.announced_host)
                 .filter(|announced| !announced.is_empty())
                 .unwrap_or(host),
-            port: Some(report.announced_port)
-                .filter(|announced| *announced != 0)
+            port: Some(ports.of(tls))
+                .filter(|port| *port != 0)
                 .unwrap_or(port),
         };
         (!address.host.is_empty()).then(|| MemberView {
             id: Some(node.id),
             address,
+            ports,
+            requires_tls: uses_tls,
             sentinel_port: report.sentinel_port,
             is_myself: node.is_myself(),
             is_primary: recorded.is_some_and(|it| it.primary_node() == node.id),
@@ -156,12 +166,16 @@ impl Cluster {
         };
         let best_copy = (self.lossless.best_copy())
             .and_then(|node| members.iter().find(|it| it.id == Some(node)));
+        let profiles: Vec<_> = (members.iter().filter(|member| member.is_up))
+            .filter_map(|member| Some((&member.address, self.profile_of(member.id?)?)))
+            .collect();
         Some(GroupView {
             name: group.name.clone(),
             epoch: recorded.map_or(0, |it| it.epoch),
             source: source
                 .filter(|_| recorded.is_none())
                 .map(|address| MemberView {
+                    ports: ClientPorts::default().with(settings.tls, address.port),
                     address,
                     is_primary: true,
                     is_up: self.env.observed.is_linked,
@@ -172,6 +186,7 @@ impl Cluster {
             has_left,
             reason,
             best_copy: best_copy.map(|it| it.address.clone()),
+            differences: differences(&profiles),
             down_after_ms: settings.lossless_timeout_ms * 3 / 2,
             failover_timeout_ms: settings.manual_failover_timeout_ms,
             members,
