@@ -520,8 +520,11 @@ impl Control {
                 client,
                 is_sentinel,
             } => {
+                let reaches_source = self.replication.reaches_primary(&self.cx);
                 let bus = self.bus.as_mut();
-                let answer = match bus.map(|bus| bus.admit_replica_of(primary.is_none())) {
+                let answer = match bus
+                    .map(|bus| bus.admit_replica_of(primary.is_none(), reaches_source))
+                {
                     Some(Err(error)) => CoreAnswer::Failed(error.as_bytes().to_vec()),
                     _ => self
                         .replication

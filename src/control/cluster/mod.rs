@@ -15,6 +15,7 @@
 //! - `lossless.rs`: the driver of lossless failover
 //! - `raft_file.rs`: its file at startup and shutdown
 //! - `position.rs`: the replication position that the files store
+//! - `profile.rs`: what a group's member reports about its configuration and its users
 //! - `progress.rs`: the position of a lossless node's data
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
@@ -39,6 +40,7 @@ mod maps;
 mod measure;
 mod migration;
 mod position;
+mod profile;
 mod progress;
 mod raft_file;
 mod rebalance;
@@ -280,6 +282,7 @@ pub(crate) struct Bus {
     /// Startup loads the snapshot of a clean shutdown.
     has_final_snapshot: bool,
     meter: measure::Meter,
+    users_digest: profile::UsersDigest,
     /// Only in a standalone group.
     standalone: Option<standalone::Driver>,
 }
@@ -360,6 +363,7 @@ impl Bus {
             has_final_snapshot: boot.has_final_snapshot,
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
+            users_digest: profile::UsersDigest::default(),
             standalone: (boot.discovery).map(|it| standalone::Driver::new(it.start(cx))),
         };
         login::log_requirements(cx);
@@ -378,6 +382,7 @@ impl Bus {
         bus.end_turn(cx, replication);
         bus.flush();
         bus.release_saved(cx, replication);
+        bus.observe_profile(cx);
         bus.publish_group(cx);
         bus
     }
@@ -393,6 +398,7 @@ impl Bus {
         self.positions
             .tick(cx, &self.cluster, self.progress.worker());
         self.observe_group(cx, now);
+        self.observe_profile(cx);
         self.close_unauthenticated(cx, now);
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
@@ -623,6 +629,8 @@ impl Bus {
         if differs {
             self.cluster.configure(steady_ms(), settings);
         }
+        self.observe_profile(cx);
+        self.publish_group(cx);
         self.cache.clear();
         has_moved || differs
     }

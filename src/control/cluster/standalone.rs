@@ -181,8 +181,12 @@ impl Bus {
     }
 
     /// Checks REPLICAOF, which a member accepts only until its group is founded.
-    pub fn admit_replica_of(&mut self, is_no_one: bool) -> Result<(), ErrorReply> {
-        self.cluster.on_replica_of(is_no_one)
+    pub fn admit_replica_of(
+        &mut self,
+        is_no_one: bool,
+        reaches_source: bool,
+    ) -> Result<(), ErrorReply> {
+        self.cluster.on_replica_of(is_no_one, reaches_source)
     }
 
     /// What this member sends first on a link that it opens.
