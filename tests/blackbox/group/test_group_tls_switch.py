@@ -70,7 +70,8 @@ class Group:
 
     def assert_named_ports_work(self):
         for member in self.members:
-            for tls in (False, True):
+            has_tls_port = ask_again(member, "CONFIG", "GET", "tls-port")[1] != b"0"
+            for tls in (False, True) if has_tls_port else (False,):
                 for port in self.named_ports(member, tls) or ():
                     assert port in [self.port_of(one, tls) for one in self.members]
                     with self.connect(port, tls) as client:
