@@ -983,7 +983,11 @@ fn a_rewritten_file_yields_the_same_configuration() {
 #[test]
 fn the_sentinel_port_of_a_running_member_does_not_move_with_tls() {
     let member = read("group-name jobs\ngroup-members a b c\ntls-port 6380");
-    let changed = set(&member, &[("tls-replication", "yes"), ("tls-cluster", "yes")]).unwrap();
+    let changed = set(
+        &member,
+        &[("tls-replication", "yes"), ("tls-cluster", "yes")],
+    )
+    .unwrap();
     assert_eq!(shown(&changed.config, "group-sentinel-port"), "26379");
     assert!(changed.warnings[0].contains("'group-sentinel-port 26379'"));
     let unrelated = set(&member, &[("tls-port", "6381")]).unwrap();

@@ -2,14 +2,15 @@
 
 import contextlib
 import threading
+from pathlib import Path
 
 import ports
 import programs
 import pytest
 import redis
 import tls_kit
-from cluster_kit import ask, kill
-from group_kit import NAME, ask_again, formed, members, set_list
+from cluster_kit import ask, field, kill
+from group_kit import NAME, ask_again, formed, members, set_list, state
 from lossless_kit import AOF
 from support import wait_until
 
@@ -17,9 +18,9 @@ pytestmark = pytest.mark.shards(1)
 
 
 class Group:
-    """Three members that have certificates, but no TLS port yet. Their bus ports are fixed, or follow the client ports."""
+    """Three members that have certificates, but speak plaintext. Their bus ports are fixed, or follow the client ports."""
 
-    def __init__(self, servers, scratch, has_fixed_bus):
+    def __init__(self, servers, scratch, has_fixed_bus, has_tls_ports=False):
         programs.require("openssl")
         directory = tls_kit.issue_certificates(scratch)
         files = {"ssl_ca_certs": "ca.crt", "ssl_certfile": "client.crt", "ssl_keyfile": "client.key"}
@@ -28,7 +29,7 @@ class Group:
         self.members = members(servers, *AOF)
         self.tls_ports = {one: ports.free_port() for one in self.members}
         for one in self.members:
-            one.command += [*tls_kit.arguments(directory, port=self.tls_ports[one]), "--tls-port", "0"]
+            one.command += tls_kit.arguments(directory, port=self.tls_ports[one] if has_tls_ports else None)
             if has_fixed_bus:
                 one.command += ["--cluster-port", str(one.port + ports.BUS_OFFSET)]
             set_list(one, self.member_list(tls=False).split())
@@ -164,10 +165,28 @@ def test_no_order_of_the_changes_sends_clients_to_an_unusable_port(servers, scra
     group.wait_until_all_name(tls=True)
 
 
-def test_subscribers_learn_the_new_primary_at_the_port_for_their_transport(servers, scratch):
-    group = Group(servers, scratch, has_fixed_bus=True)
+def bus_connections(group):
+    """The local and remote addresses of the established connections to the bus ports."""
+    bus_ports = {one.port + ports.BUS_OFFSET for one in group.members}
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    return {(local, remote) for _, local, remote, status, *_ in rows if status == "01" and int(remote.split(":")[1], 16) in bus_ports}
+
+
+def test_members_stay_connected_during_the_switch_and_keep_no_plaintext_link(servers, scratch):
+    group = Group(servers, scratch, has_fixed_bus=True, has_tls_ports=True)
+    plaintext = bus_connections(group)
     for one in group.members:
-        group.configure(one, "tls-port", group.tls_ports[one])
+        group.switch(one, tls=True)
+        switched = field(one, "uptime_in_seconds")
+        wait_until(lambda one=one, switched=switched: field(one, "uptime_in_seconds") > switched + 1, 20, "several ticks to pass")
+        wait_until(lambda: all(state(member)["members_up"] == "3" for member in group.members), 20, "the members to hear each other")
+    wait_until(lambda: plaintext.isdisjoint(bus_connections(group)), 20, "the plaintext links to be replaced")
+    primary, *replicas = formed(group.members)
+    assert [field(one, "master_port") for one in replicas] == [group.tls_ports[primary]] * 2
+
+
+def test_subscribers_learn_the_new_primary_at_the_port_for_their_transport(servers, scratch):
+    group = Group(servers, scratch, has_fixed_bus=True, has_tls_ports=True)
     group.wait_until_all_name(tls=True)
     old, *survivors = group.members
     with contextlib.ExitStack() as stack:

@@ -7,11 +7,13 @@
 //! - `founding.rs`: the choice of the first primary
 //! - `profiles.rs`: what the members report about their configuration, and their ports for clients
 //! - `roster.rs`: which node answers at which listed address
+//! - `transport.rs`: moving the links to other client ports, and to TLS and back
 //! - `view.rs`: the group as this member describes it
 
 mod founding;
 mod profiles;
 mod roster;
+mod transport;
 mod view;
 
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ pub(super) struct Standalone {
     profiles: BTreeMap<NodeId, profiles::Reported>,
     /// Some member has another list, and that has been logged.
     has_other_lists: bool,
+    transport: transport::Transport,
     data: LocalData,
     founding: founding::Founding,
 }
@@ -76,7 +79,7 @@ impl Cluster {
         self.compare_lists(presence.member_list);
         self.with_lossless(|it, cx| it.tell_each(cx, Message::Presence(presence)));
         self.exchange_profiles();
-        self.adopt_listed_ports(&group);
+        self.tick_transport(&group);
         self.meet_missing_members(&group);
         self.ping_new_members(&group);
         self.forget_former_members(&group);

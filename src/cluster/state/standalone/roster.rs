@@ -104,21 +104,6 @@ impl Cluster {
         is_due
     }
 
-    /// Updates the client ports of the other members from the list and their profiles. A port from nodes.conf can be out of date, for example after TLS
-    /// was turned on or off. No handshake corrects it while the member still answers on the same bus port.
-    pub(super) fn adopt_listed_ports(&mut self, group: &GroupSettings) {
-        let tls = self.env.settings.tls;
-        let others = self.known_nodes().filter(|key| *key != self.members.myself);
-        for key in others.collect::<Vec<_>>() {
-            let known = self.members.nodes[key].address;
-            let port = self.ports_of(key, group).of(tls);
-            if port != 0 && known.client_port(tls) != port {
-                let address = Address::of_wire(known.ip, port, 0, known.bus_port, tls);
-                self.members.move_to(&mut self.env, key, address);
-            }
-        }
-    }
-
     /// Begins handshakes with the listed addresses at which no node answers or is expected. This node finds its own that way.
     pub(super) fn meet_missing_members(&mut self, group: &GroupSettings) {
         let is_listed = |host: &String| group.members.iter().any(|it| it.host == *host);
