@@ -3,6 +3,8 @@
 # An older backup stays if it is more than twice as large as every newer one, because the server may have lost its data.
 #
 #   scheduled-backup.sh DIRECTORY KEEP [OPTION...]      the options are those of "slotwise-dump backup"
+#
+# If the server is a node of a cluster, the whole cluster is backed up, unless the options include --single-node.
 set -eu
 umask 0077
 
@@ -20,8 +22,19 @@ flock --nonblock 9 || { echo "Another backup into $directory is running." >&2 &&
 partial=$directory/.partial
 rm -rf -- "$partial" # left by a backup that was killed
 mkdir -- "$partial"
-name=slotwise-$(date -u +%Y%m%dT%H%M%S.%3NZ)$suffix
-slotwise-dump backup --compress gzip "$@" -- "$partial/$name"
+exec 8>&1 # only the errors of the first attempt are captured
+time=$(date -u +%Y%m%dT%H%M%S.%3NZ)
+if report=$(slotwise-dump backup --compress gzip "$@" -- "$partial/slotwise-$time$suffix" 2>&1 >&8); then
+    [ -z "$report" ] || echo "$report" >&2
+else
+    status=$?
+    case $report in
+    *"is a cluster node"*) suffix="" ;;
+    *) echo "$report" >&2 && exit "$status" ;;
+    esac
+    slotwise-dump backup --compress gzip --cluster "$@" -- "$partial/slotwise-$time"
+fi
+name=slotwise-$time$suffix
 mv -- "$partial/$name" "$directory/"
 rmdir -- "$partial"
 cd -- "$directory"

@@ -21,12 +21,20 @@ image:
 imagePullSecrets: []
 
 auth:
-  # The Secret that holds the password. Without one, every pod that can reach the servers has full access.
+  # The servers have a password unless this is false. Without one, every pod that can reach them has full access.
+  # A release that runs without a password must choose at its upgrade, with true, false or an existingSecret.
+  enabled: null
+  # The Secret that holds the password. By default the chart generates the Secret NAME once, and never changes or deletes it.
   existingSecret: ""
   # The key of the password in that Secret.
   passwordKey: password
-  # If true, the pods start without a password while the Secret does not exist.
+  # The key of a second password that the servers accept too, while you change the password.
+  secondPasswordKey: ""
+  # If true, the pods start without a password while the existingSecret does not exist.
   optional: false
+  # ACL users, each as {name: app, rules: "~app:* +@all -@dangerous"}. By default, a user's password is in the same Secret, under the
+  # user's name. A user can have its own existingSecret, passwordKey and secondPasswordKey.
+  users: []
 
 tls:
   # A Secret with the keys tls.crt, tls.key and ca.crt. Naming one turns TLS on for clients and between the servers.
@@ -56,6 +64,32 @@ storage:
   size: 10Gi
   # The default is the default storage class of the Kubernetes cluster.
   className: ""
+  # A PersistentVolumeClaim that a single server uses in place of a new one.
+  existingClaim: ""
+
+# The Service to which clients send their writes: NAME, or NAME-primary in a group.
+service:
+  # ClusterIP, NodePort or LoadBalancer. A cluster, and a group without its proxy, can only have ClusterIP.
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+# The Service NAME-replicas of a group, which leads through the proxy to the replicas that are in sync.
+readOnlyService:
+  enabled: false
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+networkPolicy:
+  # Admits only the release's own pods, pods of its namespace with the label NAME-client=true, and the following sources.
+  enabled: false
+  # More clients, as in the "from" list of a NetworkPolicy.
+  clientsFrom: []
+  # Who may reach the metrics and the dashboard, such as Prometheus.
+  metricsFrom: []
+  # More ingress rules for the servers' pods, such as one for the port of an extra container.
+  extraIngress: []
 
 group:
   # The name under which Sentinel clients ask for the primary.
@@ -80,7 +114,7 @@ group:
       runAsUser: 99
       seccompProfile:
         type: RuntimeDefault
-    # By default, the proxies prefer different Kubernetes nodes.
+    # By default, the proxies prefer different Kubernetes nodes and zones.
     affinity: {}
 
 cluster:
@@ -102,6 +136,11 @@ monitoring:
     labels: {}
     # With TLS, the name that Prometheus expects in the certificate. The default is NAME.NAMESPACE.svc.
     tlsServerName: ""
+  prometheusRule:
+    # Installs the alerting rules for this release. Needs the ServiceMonitor.
+    enabled: false
+    # The labels by which your Prometheus selects rules.
+    labels: {}
 
 backup:
   enabled: false
@@ -138,7 +177,7 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
-# These apply to the servers only. Without an affinity, the servers prefer different Kubernetes nodes.
+# These apply to the servers only. Without an affinity, the servers prefer different Kubernetes nodes and zones.
 affinity: {}
 topologySpreadConstraints: []
 podAnnotations: {}
@@ -147,7 +186,15 @@ terminationGracePeriodSeconds: 120
 # More volumes for the servers, such as a Secret that an "include" directive reads.
 extraVolumes: []
 extraVolumeMounts: []
+# More environment variables for the server's container, and more containers for its pod, in the notation of Kubernetes.
+extraEnv: []
+extraContainers: []
+extraInitContainers: []
+# Changes to the timing of the probes, such as {timeoutSeconds: 5, failureThreshold: 10}.
+startupProbe: {}
+readinessProbe: {}
+livenessProbe: {}
 
-# If true, an upgrade may restart servers while others are not ready, remove the password, or turn TLS off.
+# If true, an upgrade may restart servers while others are not ready, remove or replace the password, or turn TLS off.
 # Give it with --set for one upgrade, and keep it out of your values file.
 allowUnsafeUpgrade: false

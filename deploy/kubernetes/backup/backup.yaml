@@ -52,7 +52,7 @@ spec:
                 - /backups
                 - "48" # how many of the newest backups to keep
                 - -u
-                - redis://slotwise:6379 # for a cluster, --cluster must follow
+                - redis://slotwise:6379 # if this is a cluster, all of it is backed up
               env:
                 - name: CLI_TLS_OPTIONS
                   value: ""

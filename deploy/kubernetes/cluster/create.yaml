@@ -39,20 +39,32 @@ spec:
             - |
               [ -n "${REDISCLI_AUTH:-}" ] || unset REDISCLI_AUTH # redis-cli would log in with the empty password
               cli() { timeout 10 redis-cli -e ${CLI_TLS_OPTIONS:-} "$@"; }
+              # address_of NUMBER prints the IP address of that pod, and fails unless the pod itself answers there.
+              # DNS caches keep the address of a deleted pod, and Kubernetes can give that address to an unrelated server.
+              address_of() {
+                  host=slotwise-$1.slotwise.$NAMESPACE.svc
+                  ip=$(getent ahosts "$host" | head -n 1 | cut -d ' ' -f 1)
+                  [ -n "$ip" ] && cli -h "$ip" cluster nodes | grep myself | grep -qF ",$host" && echo "$ip"
+              }
               last=5
               # redis-cli makes the first half of its list primaries, and gives each the replica one place further on in the second half.
               # This order therefore pairs pod 0 with pod 1, pod 2 with pod 3, and so on, as scale.sh expects.
               nodes=
               for number in $(seq 0 2 $last) $last $(seq 1 2 $((last - 1))); do
-                  host=slotwise-$number.slotwise
-                  until cli -h "$host" ping; do sleep 2; done
-                  nodes="$nodes $(getent hosts "$host" | cut -d ' ' -f 1):6379"
+                  until address=$(address_of "$number"); do
+                      echo "Waiting for pod $number"
+                      sleep 2
+                  done
+                  nodes="$nodes $address:6379"
               done
-              info=$(cli -h slotwise-0.slotwise cluster info)
+              first=$(address_of 0)
+              info=$(cli -h "$first" cluster info)
               if echo "$info" | grep -q cluster_slots_assigned:0; then
                   redis-cli $CLI_TLS_OPTIONS --cluster create $nodes --cluster-replicas 1 --cluster-yes
               fi
           env:
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: CLI_TLS_OPTIONS
               value: ""
             - name: REDISCLI_AUTH

@@ -8,6 +8,7 @@ metadata:
     app.kubernetes.io/instance: slotwise
     app.kubernetes.io/name: slotwise
 spec:
+  jobLabel: app
   selector:
     matchLabels: { app: "slotwise" }
   endpoints:

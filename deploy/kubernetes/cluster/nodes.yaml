@@ -51,7 +51,7 @@ spec:
         app.kubernetes.io/name: slotwise
         app.kubernetes.io/instance: "slotwise"
     spec:
-      terminationGracePeriodSeconds: 120 # long enough for a last save
+      terminationGracePeriodSeconds: 130 # long enough for a last save
       automountServiceAccountToken: false
       securityContext:
         fsGroup: 0
@@ -68,6 +68,40 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: { app: "slotwise" }
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: { app: "slotwise" }
+            # These terms make the pods go round the nodes and zones in turn, which separates each primary from its replica.
+            - weight: 30
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: "slotwise" }
+                  matchExpressions:
+                    - { key: statefulset.kubernetes.io/pod-name, operator: NotIn, values: ["slotwise-0"] }
+            - weight: 30
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: "slotwise" }
+                  matchExpressions:
+                    - { key: statefulset.kubernetes.io/pod-name, operator: NotIn, values: ["slotwise-0","slotwise-1"] }
+            - weight: 30
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: { app: "slotwise" }
+                  matchExpressions:
+                    - { key: statefulset.kubernetes.io/pod-name, operator: NotIn, values: ["slotwise-0"] }
+            - weight: 30
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: { app: "slotwise" }
+                  matchExpressions:
+                    - { key: statefulset.kubernetes.io/pod-name, operator: NotIn, values: ["slotwise-0","slotwise-1"] }
       containers:
         - name: slotwise
           image: "slotwise:latest"
@@ -116,15 +150,22 @@ spec:
           # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
           startupProbe:
             httpGet: { path: /health, port: metrics }
-            periodSeconds: 5
-            failureThreshold: 60
+            failureThreshold: 300
+            periodSeconds: 1
           readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
+            # The delay is the only pause while the pods that are being replaced lack the preStop hook below.
             httpGet: { path: /ready, port: metrics }
-            periodSeconds: 5
+            failureThreshold: 7
+            initialDelaySeconds: 10
+            periodSeconds: 2
           livenessProbe:
             httpGet: { path: /health, port: metrics }
-            periodSeconds: 10
             failureThreshold: 6
+            periodSeconds: 10
+          # Before 1.34, Kubernetes ignores minReadySeconds here, and deletes the next pod at once. The server therefore keeps serving for that long.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "10"] }
           resources:
             limits:
               memory: 2Gi
@@ -133,35 +174,6 @@ spec:
               memory: 1Gi
           volumeMounts:
             - { name: data, mountPath: /data }
-        # Pods come back with new addresses. A node that cannot reach all others looks up the first six by name, and introduces itself again.
-        - name: meet
-          image: "slotwise:latest"
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          command:
-            - sh
-            - -uc
-            - |
-              [ -n "${REDISCLI_AUTH:-}" ] || unset REDISCLI_AUTH # redis-cli would log in with the empty password
-              cli() { timeout 10 redis-cli -e ${CLI_TLS_OPTIONS:-} "$@"; }
-              trap 'exit 0' TERM # PID 1 ignores a signal that it does not handle
-              while sleep 10 & wait $!; do
-                  cli cluster nodes | grep -q disconnected || continue
-                  for number in 0 1 2 3 4 5; do
-                      ip=$(getent hosts "slotwise-$number.slotwise" | cut -d ' ' -f 1)
-                      [ -z "$ip" ] || cli cluster meet "$ip" 6379 >/dev/null
-                  done
-              done
-          env:
-            - name: CLI_TLS_OPTIONS
-              value: ""
-            - name: REDISCLI_AUTH
-              valueFrom: { secretKeyRef: { name: "slotwise", key: "password", optional: true } }
-          resources:
-            requests: { cpu: 5m, memory: 8Mi }
-            limits: { memory: 64Mi }
   volumeClaimTemplates:
     - metadata:
         name: data

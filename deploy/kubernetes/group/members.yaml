@@ -63,7 +63,7 @@ spec:
         app.kubernetes.io/name: slotwise
         app.kubernetes.io/instance: "slotwise"
     spec:
-      terminationGracePeriodSeconds: 120 # long enough for a last save
+      terminationGracePeriodSeconds: 150 # long enough for a last save
       automountServiceAccountToken: false
       securityContext:
         fsGroup: 0
@@ -78,6 +78,11 @@ spec:
             - weight: 100
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: "slotwise" }
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
                 labelSelector:
                   matchLabels: { app: "slotwise" }
       containers:
@@ -121,15 +126,22 @@ spec:
           # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
           startupProbe:
             httpGet: { path: /health, port: metrics }
-            periodSeconds: 5
-            failureThreshold: 60
+            failureThreshold: 300
+            periodSeconds: 1
           readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
+            # The delay is the only pause while the pods that are being replaced lack the preStop hook below.
             httpGet: { path: /ready, port: metrics }
-            periodSeconds: 5
+            failureThreshold: 7
+            initialDelaySeconds: 10
+            periodSeconds: 2
           livenessProbe:
             httpGet: { path: /health, port: metrics }
-            periodSeconds: 10
             failureThreshold: 6
+            periodSeconds: 10
+          # Before 1.34, Kubernetes ignores minReadySeconds here, and deletes the next pod at once. The server therefore keeps serving for that long.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "30"] }
           resources:
             limits:
               memory: 2Gi

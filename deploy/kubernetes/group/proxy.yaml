@@ -27,8 +27,7 @@ data:
         parse-resolv-conf
         accepted_payload_size 8192
         hold valid 1s
-    listen primary
-        bind :::6379 v4v6
+    defaults
         mode tcp # TLS passes through to the server
         option tcpka
         retries 0 # a retry would wait for the old primary
@@ -37,8 +36,15 @@ data:
         # Subscribers and blocked clients are idle for long.
         timeout client 24d
         timeout server 24d
-        option httpchk GET /primary
         default-server check port 9121 inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions resolvers cluster init-addr none
+        .if version_atleast(3.1)
+        default-server init-state fully-down # otherwise a server with a new address gets clients before its first check
+        .endif
+    listen primary
+        bind "${IP}:6379" # the pod's own address, which may be IPv4 or IPv6
+        bind 127.0.0.1:6379 # for kubectl port-forward
+        # The check names the group, because DNS can still give a member's old address after an unrelated server has received it.
+        option httpchk GET "/primary?group=jobs&member=slotwise-0.slotwise.${NAMESPACE}.svc"
         server slotwise-0 "slotwise-0.slotwise.${NAMESPACE}.svc.${CLUSTER_DOMAIN}:6379"
         server slotwise-1 "slotwise-1.slotwise.${NAMESPACE}.svc.${CLUSTER_DOMAIN}:6379"
         server slotwise-2 "slotwise-2.slotwise.${NAMESPACE}.svc.${CLUSTER_DOMAIN}:6379"
@@ -55,6 +61,7 @@ metadata:
     app.kubernetes.io/name: slotwise
     app.kubernetes.io/instance: "slotwise"
 spec:
+  type: ClusterIP
   selector: { app: slotwise-proxy }
   ports:
     - { name: redis, port: 6379 }
@@ -79,7 +86,7 @@ spec:
         app.kubernetes.io/name: slotwise
         app.kubernetes.io/instance: "slotwise"
       annotations:
-        checksum/configuration: "ec2224bd7fb31eb2bd3b3d8ec51d405fd691dbb27220e354e37df7cb146fcece" # HAProxy reads its configuration only at startup
+        checksum/configuration: "9b59efa790285aa1ce18dbe0fca2aa73790058f5f881bfd3c436acadf5bcf6ee" # HAProxy reads its configuration only at startup
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -95,6 +102,11 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: { app: "slotwise-proxy" }
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: { app: "slotwise-proxy" }
       containers:
         - name: haproxy
           image: "haproxy:3.2-alpine"
@@ -105,13 +117,15 @@ spec:
           env:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - name: IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: CLUSTER_DOMAIN # HAProxy ignores the search list of resolv.conf
               value: "cluster.local"
           ports:
             - { name: redis, containerPort: 6379 }
           readinessProbe:
             tcpSocket: { port: redis }
-            initialDelaySeconds: 2 # until its first check, a replica counts as up too
+            initialDelaySeconds: 2 # lets the first checks find the primary
           resources:
             limits:
               memory: 256Mi

@@ -8,6 +8,7 @@ metadata:
     app.kubernetes.io/name: slotwise
     app.kubernetes.io/instance: "slotwise"
 spec:
+  type: ClusterIP
   selector: { app: "slotwise" }
   ports:
     - { name: redis, port: 6379 }
@@ -24,6 +25,7 @@ metadata:
 spec:
   serviceName: "slotwise"
   replicas: 1
+  podManagementPolicy: Parallel # otherwise neither an update nor a rollback replaces a pod that cannot start
   selector:
     matchLabels: { app: "slotwise" }
   template:
@@ -74,15 +76,16 @@ spec:
           # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
           startupProbe: # allows an hour for loading a large data set
             httpGet: { path: /ready, port: metrics }
-            periodSeconds: 10
-            failureThreshold: 360
+            failureThreshold: 3600
+            periodSeconds: 1
           readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
             httpGet: { path: /ready, port: metrics }
-            periodSeconds: 5
+            failureThreshold: 7
+            periodSeconds: 2
           livenessProbe:
             httpGet: { path: /health, port: metrics }
-            periodSeconds: 10
             failureThreshold: 6
+            periodSeconds: 10
           resources:
             limits:
               memory: 2Gi

@@ -408,6 +408,6 @@ def test_a_failed_scheduled_backup_deletes_nothing(clusters, scratch):
 
     assert status("--cluster") == 0
     complete = sorted(scratch.rglob("*.gz"))
-    assert len(complete) == 3 and status() == 1
+    assert len(complete) == 3
     cluster_kit.kill(nodes[2])
-    assert status("--cluster") == 1 and sorted(scratch.rglob("*.gz")) == complete
+    assert status("--cluster") == status() == 1 and sorted(scratch.rglob("*.gz")) == complete

@@ -78,6 +78,10 @@
 {{- end }}
 {{- end }}
 
+{{- if .Values.auth.users }}
+- --include /run/slotwise-users/users.conf
+{{- end }}
+
 {{- /* The server parses such an argument as a line of its configuration file. Kubernetes would expand $(NAME), and turns $$ into $. */}}
 {{- range .Values.directives }}
 - {{ printf "--%s" . | replace "$" "$$" | toJson }}

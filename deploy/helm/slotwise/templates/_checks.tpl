@@ -10,6 +10,37 @@
   {{- fail (printf "A %s needs storage.enabled, because each server keeps its identity and its votes on its volume." .Values.mode) -}}
 {{- end -}}
 
+{{- if and .Values.storage.existingClaim (or (ne .Values.mode "single") (not .Values.storage.enabled)) -}}
+  {{- fail (printf "storage.existingClaim needs mode single and storage.enabled. Several servers use the claims data-%s-0, -1 and so on if those exist." $name) -}}
+{{- end -}}
+
+{{- $hasProxy := and (eq .Values.mode "group") .Values.group.proxy.enabled -}}
+{{- if and (ne .Values.mode "single") (not $hasProxy) (ne ((.Values.service).type | default "ClusterIP") "ClusterIP") -}}
+  {{- fail "service.type needs a single server or a group's proxy. Other clients are sent to the addresses of pods, which a Service cannot expose." -}}
+{{- end -}}
+{{- if and (.Values.readOnlyService).enabled (not $hasProxy) -}}
+  {{- fail "readOnlyService needs mode group and group.proxy.enabled. The clients of a cluster find its replicas by themselves." -}}
+{{- end -}}
+{{- range $value := list "service" "readOnlyService" -}}
+  {{- $service := get $.Values $value | default dict -}}
+  {{- if and $service.loadBalancerSourceRanges (ne (toString $service.type) "LoadBalancer") -}}
+    {{- fail (printf "%s.loadBalancerSourceRanges needs %s.type=LoadBalancer." $value $value) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if and (.Values.monitoring.prometheusRule).enabled (not .Values.monitoring.serviceMonitor.enabled) -}}
+  {{- fail "monitoring.prometheusRule needs monitoring.serviceMonitor.enabled, because the rules select the metrics that it scrapes." -}}
+{{- end -}}
+
+{{- range .Values.extraEnv -}}
+  {{- if has .name (list "SLOTWISE_PASSWORD" "SLOTWISE_SECOND_PASSWORD" "REDISCLI_AUTH" "CLI_TLS_OPTIONS" "NAMESPACE" "POD" "IP") -}}
+    {{- fail (printf "extraEnv cannot set %s, because the chart sets that variable." .name) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- include "slotwise.checkUsers" . -}}
+{{- include "slotwise.checkPasswordKeys" . -}}
+
 {{- range $resource, $limit := .Values.resources.limits -}}
   {{- $request := get ($.Values.resources.requests | default dict) $resource | default 0 -}}
   {{- if and $limit (gt (include "slotwise.quantity" $request | float64) (include "slotwise.quantity" $limit | float64)) -}}
@@ -37,6 +68,12 @@
 {{- /* A number cannot be turned back into the tag: YAML reads 1.0 as 1, and 1.10 as 1.1. */ -}}
 {{- if not (kindIs "string" .Values.image.tag) -}}
   {{- fail "image.tag was read as a number. Put it in quotes in a values file, or use --set-string image.tag=TAG." -}}
+{{- end -}}
+
+{{- /* A node of 0.6.0 does not find its peers at new addresses, and no server of 0.6.0 has a second password or the path /replica. */ -}}
+{{- $needsNewServer := or (eq .Values.mode "cluster") .Values.auth.secondPasswordKey (.Values.readOnlyService).enabled -}}
+{{- if and $needsNewServer (eq (include "slotwise.minorVersion" (print ":" .Values.image.tag)) "6") -}}
+  {{- fail (printf "image.tag is %s, but this chart needs Slotwise 0.7.0 for these values. Upgrade the image together with the chart." .Values.image.tag) -}}
 {{- end -}}
 
 {{- range $label, $_ := .Values.podLabels -}}
@@ -109,7 +146,7 @@ Refuses an upgrade that would harm the running servers, or that Kubernetes would
   {{- end -}}
 
   {{- $storage := $.Values.storage -}}
-  {{- $isSameStorage := eq (empty .spec.volumeClaimTemplates) (not $storage.enabled) -}}
+  {{- $isSameStorage := eq (empty .spec.volumeClaimTemplates) (or (not $storage.enabled) (not (empty $storage.existingClaim))) -}}
   {{- range .spec.volumeClaimTemplates -}}
     {{- $isSameSize := eq (include "slotwise.quantity" .spec.resources.requests.storage) (include "slotwise.quantity" $storage.size) -}}
     {{- $isSameClass := eq (.spec.storageClassName | default "") $storage.className -}}
@@ -119,15 +156,14 @@ Refuses an upgrade that would harm the running servers, or that Kubernetes would
     {{- fail (printf "Kubernetes cannot change the storage of the StatefulSet %s. See \"Enlarge the volumes\" in docs/reference/helm.md." $name) -}}
   {{- end -}}
 
+  {{- include "slotwise.checkPasswordChange" (dict "root" $ "environment" $environment) -}}
+
   {{- if not $.Values.allowUnsafeUpgrade -}}
     {{- $advice := "Pass all of the release's values with --values. If you do want that change, add --set allowUnsafeUpgrade=true." -}}
-    {{- range $environment -}}
-      {{- if and (eq .name "SLOTWISE_PASSWORD") (not $.Values.auth.existingSecret) -}}
-        {{- /* An optional Secret that does not exist gives the servers no password. */ -}}
-        {{- $source := dig "valueFrom" "secretKeyRef" dict . -}}
-        {{- if or (not $source.optional) (lookup "v1" "Secret" $.Release.Namespace $source.name) -}}
-          {{- fail (printf "These values would remove the password of %s, because auth.existingSecret is empty. %s" $name $advice) -}}
-        {{- end -}}
+    {{- range .spec.template.spec.volumes -}}
+      {{- $claim := dig "persistentVolumeClaim" "claimName" "" . -}}
+      {{- if and (eq .name "data") $claim (ne $claim ($storage.existingClaim | default "")) -}}
+        {{- fail (printf "These values would take the claim %s and its data from %s, because storage.existingClaim differs. %s" $claim $name $advice) -}}
       {{- end -}}
     {{- end -}}
     {{- if and (has "--tls-port" $arguments) (not $.Values.tls.existingSecret) -}}
@@ -141,10 +177,58 @@ Refuses an upgrade that would harm the running servers, or that Kubernetes would
       {{- $advice = "Wait until all are ready. If this upgrade is the repair, add --set allowUnsafeUpgrade=true." -}}
       {{- fail (printf "Only %d of the %d servers of %s are ready, and these values would restart servers. %s" $ready $running $name $advice) -}}
     {{- end -}}
+    {{- /* These checks compare the values with the StatefulSet, so they say nothing about pods of an earlier revision. */ -}}
+    {{- $updated := dig "status" "updatedReplicas" 0 . | int -}}
+    {{- if and (ne $mode "single") $restartsPods (lt $updated $running) -}}
+      {{- $advice = "Wait until it has finished. If this upgrade is the repair, add --set allowUnsafeUpgrade=true." -}}
+      {{- fail (printf "The previous upgrade has reached only %d of the %d servers of %s. %s" $updated $running $name $advice) -}}
+    {{- end -}}
+
+    {{- if and (eq $mode "cluster") (not (has "--tls-port" $arguments)) -}}
+      {{- include "slotwise.checkBusLogin" (dict "root" $ "pod" .spec.template.spec) -}}
+    {{- end -}}
   {{- end -}}
 {{- else -}}
   {{- include "slotwise.checkRename" . -}}
+  {{- include "slotwise.checkPasswordOfKeptVolumes" . -}}
 {{- end -}}
+{{- end }}
+
+{{/* The minor version that the tag of an image states, such as 6 for "slotwise:v0.6.0-arm64", or nothing. */}}
+{{- define "slotwise.minorVersion" -}}
+{{ splitList "@" . | first | regexFind ":v?0[.][0-9]+[.][0-9]+[^/:]*$" | regexFind "[.][0-9]+" | trimPrefix "." }}
+{{- end }}
+
+{{/*
+Refuses to upgrade a cluster without TLS from 0.6.0 if the new nodes would demand a login on the bus, which the old ones do not know.
+The arguments are "root", and "pod", which is the specification of the running pods.
+*/}}
+{{- define "slotwise.checkBusLogin" -}}
+{{- $server := first .pod.containers -}}
+{{- /* The container "meet" shows that the pods are from the chart or the manifests of 0.6.0. Their image may be newer all the same. */ -}}
+{{- $runsOld := false -}}
+{{- range .pod.containers -}}
+  {{- if and (eq .name "meet") (lt (include "slotwise.minorVersion" $server.image | int) 7) -}}
+    {{- $runsOld = true -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $hasStep := false -}}
+{{- range .root.Values.directives -}}
+  {{- $hasStep = or $hasStep (regexMatch "(?i)^cluster-bus-port-protected-mode[ \t]+[\"']?no" .) -}}
+{{- end -}}
+{{- $running := dict "namespace" .root.Release.Namespace "environment" $server.env "variable" "SLOTWISE_PASSWORD" -}}
+{{- if and $runsOld (include "slotwise.passwordIdentity" $running) (not $hasStep) -}}
+  {{- $name := include "slotwise.name" .root -}}
+  {{- $step := "Add \"cluster-bus-port-protected-mode no\" to directives for this upgrade, and remove it in a second upgrade." -}}
+  {{- fail (printf "The nodes of %s are older than 0.7.0 and cannot log in on the cluster bus, so upgraded nodes would refuse them. %s" $name $step) -}}
+{{- end -}}
+{{- end }}
+
+{{/* "true" if a single server's StatefulSet does not replace a pod that is not ready, as those of chart 0.6.0 do not. Otherwise nothing. */}}
+{{- define "slotwise.keepsBrokenPod" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "slotwise.name" .) -}}
+{{- if eq (dig "spec" "podManagementPolicy" "" $running) "OrderedReady" }}true{{ end -}}
 {{- end }}
 
 {{/*

@@ -1,3 +1,8 @@
+{{/*
+"helm upgrade --reuse-values" takes the defaults of the previous chart, so a value that is newer than chart 0.6.0 can be missing.
+The templates read such a value with parentheses, as in (.Values.service).type, which gives nothing if its parent is missing.
+*/}}
+
 {{/* The name of the StatefulSet and its Service, and the prefix of all other names. */}}
 {{- define "slotwise.name" -}}
 {{- if .Values.fullnameOverride -}}
@@ -58,17 +63,6 @@ securityContext:
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- end }}
 
-{{/* An affinity that spreads pods over the Kubernetes nodes. The argument is the value of their label "app". */}}
-{{- define "slotwise.spreadOverNodes" -}}
-podAntiAffinity:
-  preferredDuringSchedulingIgnoredDuringExecution:
-    - weight: 100
-      podAffinityTerm:
-        topologyKey: kubernetes.io/hostname
-        labelSelector:
-          matchLabels: { app: {{ quote . }} }
-{{- end }}
-
 {{/* What the restricted Pod Security level demands of a container, and a read-only root. */}}
 {{- define "slotwise.containerSecurity" -}}
 securityContext:
@@ -95,13 +89,6 @@ resources:
   limits: { memory: 64Mi }
 {{- end }}
 
-{{/* The source of an environment variable that holds the password. */}}
-{{- define "slotwise.passwordSource" -}}
-{{- with .Values.auth -}}
-valueFrom: { secretKeyRef: { name: {{ quote .existingSecret }}, key: {{ quote .passwordKey }}, optional: {{ .optional }} } }
-{{- end -}}
-{{- end }}
-
 {{/* The options that redis-cli and slotwise-dump need for TLS, or nothing if TLS is off. */}}
 {{- define "slotwise.tlsOptions" -}}
 {{- if .Values.tls.existingSecret -}}
@@ -113,7 +100,7 @@ valueFrom: { secretKeyRef: { name: {{ quote .existingSecret }}, key: {{ quote .p
 {{- define "slotwise.clientEnvironment" -}}
 - name: CLI_TLS_OPTIONS
   value: {{ include "slotwise.tlsOptions" . | quote }}
-{{- if .Values.auth.existingSecret }}
+{{- if include "slotwise.passwordSecret" . }}
 - name: REDISCLI_AUTH
   {{ include "slotwise.passwordSource" . }}
 {{- end }}
@@ -123,6 +110,24 @@ valueFrom: { secretKeyRef: { name: {{ quote .existingSecret }}, key: {{ quote .p
 {{- define "slotwise.scriptPreamble" -}}
 [ -n "${REDISCLI_AUTH:-}" ] || unset REDISCLI_AUTH # redis-cli would log in with the empty password
 cli() { timeout 10 redis-cli -e ${CLI_TLS_OPTIONS:-} "$@"; }
+{{- end }}
+
+{{/* The environment variable that holds the pod's namespace. The manifests in deploy/kubernetes do not know it in advance. */}}
+{{- define "slotwise.namespaceVariable" -}}
+- name: NAMESPACE
+  valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+{{- end }}
+
+{{/* Defines the shell function "address_of", for a cluster. It needs the function "cli" and the variable NAMESPACE. */}}
+{{- define "slotwise.defineAddressOf" -}}
+{{- $name := include "slotwise.name" . -}}
+# address_of NUMBER prints the IP address of that pod, and fails unless the pod itself answers there.
+# DNS caches keep the address of a deleted pod, and Kubernetes can give that address to an unrelated server.
+address_of() {
+    host={{ $name }}-$1.{{ $name }}.$NAMESPACE.svc
+    ip=$(getent ahosts "$host" | head -n 1 | cut -d ' ' -f 1)
+    [ -n "$ip" ] && cli -h "$ip" cluster nodes | grep myself | grep -qF ",$host" && echo "$ip"
+}
 {{- end }}
 
 {{/* Shell commands that set the variable "primary" to the host name of a group's primary. */}}
@@ -138,6 +143,14 @@ primary=$(echo "$address" | head -n 1)
 
 {{- define "slotwise.tlsMount" -}}
 - { name: tls, mountPath: /tls, readOnly: true }
+{{- end }}
+
+{{/* The fields of a Service's specification that say who can reach it. The argument is the value "service" or "readOnlyService". */}}
+{{- define "slotwise.serviceExposure" -}}
+type: {{ .type | default "ClusterIP" }}
+{{- with .loadBalancerSourceRanges }}
+loadBalancerSourceRanges: {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* The name of the claim that receives the backups. */}}

@@ -53,21 +53,41 @@ spec:
                 - |
                   {{- include "slotwise.scriptPreamble" . | nindent 18 }}
                   {{- include "slotwise.findPrimary" . | nindent 18 }}
-                  exec scheduled-backup.sh /backups {{ int $backup.keep }} -h "$primary" $CLI_TLS_OPTIONS
+                  # DNS can still give the primary's old address after an unrelated server has received it.
+                  address=$(getent ahosts "$primary" | head -n 1 | cut -d ' ' -f 1)
+                  if ! cli -h "$address" config get group-members | grep -q "^{{ $name }}-0[.]{{ $name }}[.]$NAMESPACE[.]svc"; then
+                      echo "No member of this group answers at the address of its primary, $primary."
+                      exit 1
+                  fi
+                  exec scheduled-backup.sh /backups {{ int $backup.keep }} -h "$address" $CLI_TLS_OPTIONS
+                {{- else if eq .Values.mode "cluster" }}
+                # The first node that answers names the primaries, and all of them are backed up.
+                - sh
+                - -euc
+                - |
+                  {{- include "slotwise.scriptPreamble" . | nindent 18 }}
+                  {{- include "slotwise.defineAddressOf" . | nindent 18 }}
+                  for number in $(seq 0 {{ sub (int .Values.cluster.nodes) 1 }}); do
+                      if address=$(address_of "$number"); then
+                          exec scheduled-backup.sh /backups {{ int $backup.keep }} --cluster -h "$address" $CLI_TLS_OPTIONS
+                      fi
+                  done
+                  echo "No node of the cluster answers."
+                  exit 1
                 {{- else }}
                 - scheduled-backup.sh
                 - /backups
                 - {{ int $backup.keep | quote }} # how many of the newest backups to keep
                 - -u
-                - {{ empty $tlsOptions | ternary "redis" "rediss" }}://{{ $name }}:6379 # for a cluster, --cluster must follow
-                {{- if eq .Values.mode "cluster" }}
-                - --cluster
-                {{- end }}
+                - {{ empty $tlsOptions | ternary "redis" "rediss" }}://{{ $name }}:6379 # if this is a cluster, all of it is backed up
                 {{- range $tlsOptions }}
                 - {{ . }}
                 {{- end }}
                 {{- end }}
               env:
+                {{- if ne .Values.mode "single" }}
+                {{- include "slotwise.namespaceVariable" . | nindent 16 }}
+                {{- end }}
                 {{- include "slotwise.clientEnvironment" . | nindent 16 }}
               resources:
                 {{- toYaml $backup.resources | nindent 16 }}

@@ -1,5 +1,5 @@
-{{- if .Values.directives -}}
-# Stops an upgrade whose directives the new server cannot parse.
+{{- if or .Values.directives .Values.auth.users (include "slotwise.keepsBrokenPod" .) -}}
+# Stops an upgrade whose image does not start, or whose directives or users the new server cannot parse.
 #
 # The pod mounts none of the servers' volumes, because they may be in use or not exist yet. It therefore leaves out the "include" directives,
 # and ignores the errors that the server reports after parsing, which include those about missing files.
@@ -40,9 +40,11 @@ spec:
             - {{ toJson . }}
             {{- end }}
             {{- end }}
+            {{- range .Values.auth.users }}
+            - {{ printf "--user %s on %s" .name .rules | replace "$" "$$" | toJson }}
+            {{- end }}
           env: # the arguments refer to these variables
-            - name: NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            {{- include "slotwise.namespaceVariable" . | nindent 12 }}
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: IP

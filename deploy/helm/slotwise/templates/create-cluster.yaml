@@ -15,20 +15,25 @@ spec:
         - -euc
         - |
           {{- include "slotwise.scriptPreamble" . | nindent 10 }}
+          {{- include "slotwise.defineAddressOf" . | nindent 10 }}
           last={{ sub (int .Values.cluster.nodes) 1 }}
           # redis-cli makes the first half of its list primaries, and gives each the replica one place further on in the second half.
           # This order therefore pairs pod 0 with pod 1, pod 2 with pod 3, and so on, as scale.sh expects.
           nodes=
           for number in $(seq 0 2 $last) $last $(seq 1 2 $((last - 1))); do
-              host={{ $name }}-$number.{{ $name }}
-              until cli -h "$host" ping; do sleep 2; done
-              nodes="$nodes $(getent hosts "$host" | cut -d ' ' -f 1):6379"
+              until address=$(address_of "$number"); do
+                  echo "Waiting for pod $number"
+                  sleep 2
+              done
+              nodes="$nodes $address:6379"
           done
-          info=$(cli -h {{ $name }}-0.{{ $name }} cluster info)
+          first=$(address_of 0)
+          info=$(cli -h "$first" cluster info)
           if echo "$info" | grep -q cluster_slots_assigned:0; then
               redis-cli $CLI_TLS_OPTIONS --cluster create $nodes --cluster-replicas 1 --cluster-yes
           fi
       env:
+        {{- include "slotwise.namespaceVariable" . | nindent 8 }}
         {{- include "slotwise.clientEnvironment" . | nindent 8 }}
       {{- include "slotwise.scriptResources" . | nindent 6 }}
   {{- if .Values.tls.existingSecret }}

@@ -1,7 +1,7 @@
 {{- if .Values.monitoring.serviceMonitor.enabled }}
 {{- $name := include "slotwise.name" . }}
 {{- $monitor := .Values.monitoring.serviceMonitor }}
-{{- if .Values.auth.existingSecret -}}
+{{- if include "slotwise.passwordSecret" . -}}
 apiVersion: v1
 kind: Secret # a ServiceMonitor takes the user's name only from a Secret
 metadata:
@@ -20,12 +20,13 @@ metadata:
     {{- $labels := include "slotwise.labels" . | fromYaml | merge (dict "app" $name) }}
     {{- mergeOverwrite $labels $monitor.labels | toYaml | nindent 4 }}
 spec:
+  jobLabel: app
   selector:
     matchLabels: { app: {{ quote $name }} }
   endpoints:
     - port: metrics
       interval: {{ quote $monitor.interval }}
-      {{- with .Values.auth.existingSecret }}
+      {{- with include "slotwise.passwordSecret" . }}
       basicAuth:
         username: { name: {{ $name }}-monitoring, key: username }
         password: { name: {{ quote . }}, key: {{ quote $.Values.auth.passwordKey }} }

@@ -1,6 +1,8 @@
 {{- if and (eq .Values.mode "group") .Values.group.proxy.enabled }}
 {{- $name := include "slotwise.name" . }}
 {{- $proxy := .Values.group.proxy }}
+{{- $service := .Values.service | default dict }}
+{{- $readOnlyService := .Values.readOnlyService | default dict }}
 {{- $configuration := include "slotwise.haproxyConfiguration" . -}}
 # For clients that cannot ask a Sentinel. HAProxy forwards to the member whose /primary answers 200.
 # After a handover, writes get READONLY until its next check.
@@ -12,10 +14,33 @@ metadata:
   name: {{ $name }}-primary
   labels:
     {{- include "slotwise.labels" . | nindent 4 }}
+  {{- with $service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  {{- include "slotwise.serviceExposure" $service | nindent 2 }}
   selector: { app: {{ $name }}-proxy }
   ports:
     - { name: redis, port: 6379 }
+{{- if $readOnlyService.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-replicas
+  labels:
+    {{- include "slotwise.labels" . | nindent 4 }}
+  {{- with $readOnlyService.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- include "slotwise.serviceExposure" $readOnlyService | nindent 2 }}
+  selector: { app: {{ $name }}-proxy }
+  ports:
+    - { name: redis, port: 6379, targetPort: replicas }
+{{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -65,22 +90,26 @@ spec:
         {{- if $proxy.affinity }}
         {{- toYaml $proxy.affinity | nindent 8 }}
         {{- else }}
-        {{- include "slotwise.spreadOverNodes" (printf "%s-proxy" $name) | nindent 8 }}
+        {{- include "slotwise.spread" (printf "%s-proxy" $name) | nindent 8 }}
         {{- end }}
       containers:
         - name: haproxy
           image: {{ quote $proxy.image }}
           {{- include "slotwise.containerSecurity" . | nindent 10 }}
           env:
-            - name: NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            {{- include "slotwise.namespaceVariable" . | nindent 12 }}
+            - name: IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: CLUSTER_DOMAIN # HAProxy ignores the search list of resolv.conf
               value: {{ quote $proxy.clusterDomain }}
           ports:
             - { name: redis, containerPort: 6379 }
+            {{- if $readOnlyService.enabled }}
+            - { name: replicas, containerPort: 6380 }
+            {{- end }}
           readinessProbe:
             tcpSocket: { port: redis }
-            initialDelaySeconds: 2 # until its first check, a replica counts as up too
+            initialDelaySeconds: 2 # lets the first checks find the primary
           resources:
             {{- toYaml $proxy.resources | nindent 12 }}
           volumeMounts:

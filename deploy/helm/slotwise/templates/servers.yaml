@@ -1,8 +1,26 @@
+{{- /*
+The seconds between the return of one server and the stop of the next. In a group, the restarted member may be the next primary, and DNS
+caches keep its old address for this long. In a cluster, a restarted replica must have caught up before its primary stops.
+*/}}
+{{- define "slotwise.pauseSeconds" -}}
+{{ eq .Values.mode "group" | ternary 30 10 }}
+{{- end }}
+
+{{- /* The fields of a probe. The arguments are "path", "defaults" and "changes", of which the last two hold the timing. */}}
+{{- define "slotwise.probe" -}}
+httpGet: { path: {{ .path }}, port: metrics }
+{{- range $field, $number := mergeOverwrite .defaults (.changes | default dict) }}
+{{ $field }}: {{ int $number }}
+{{- end }}
+{{- end }}
+
 {{- define "slotwise.serverPod" -}}
 {{- $name := include "slotwise.name" . }}
 {{- $isSingle := eq .Values.mode "single" }}
 {{- $isGroup := eq .Values.mode "group" }}
-{{- $isCluster := eq .Values.mode "cluster" -}}
+{{- $isCluster := eq .Values.mode "cluster" }}
+{{- $pausesItself := and (not $isSingle) (semverCompare "<1.34.0-0" .Capabilities.KubeVersion.Version) }}
+{{- $ownPause := $pausesItself | ternary (include "slotwise.pauseSeconds" .) 0 -}}
 metadata:
   labels:
     app: {{ quote $name }}
@@ -13,18 +31,27 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }} # long enough for a last save
+  terminationGracePeriodSeconds: {{ add .Values.terminationGracePeriodSeconds $ownPause }} # long enough for a last save
   {{- include "slotwise.imagePodFields" . | nindent 2 }}
   {{- if .Values.affinity }}
   affinity:
     {{- toYaml .Values.affinity | nindent 4 }}
   {{- else if not $isSingle }}
   affinity:
-    {{- include "slotwise.spreadOverNodes" $name | nindent 4 }}
+    {{- include (ternary "slotwise.spreadPairs" "slotwise.spread" $isCluster) $name | nindent 4 }}
   {{- end }}
   {{- with .Values.topologySpreadConstraints }}
   topologySpreadConstraints:
     {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- if or .Values.auth.users .Values.extraInitContainers }}
+  initContainers:
+    {{- if .Values.auth.users }}
+    {{- include "slotwise.usersContainer" . | nindent 4 }}
+    {{- end }}
+    {{- with .Values.extraInitContainers }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   {{- end }}
   containers:
     - name: slotwise
@@ -42,11 +69,13 @@ spec:
         - name: IP
           valueFrom: { fieldRef: { fieldPath: status.podIP } }
         {{- end }}
-        {{- if .Values.auth.existingSecret }}
-        - name: SLOTWISE_PASSWORD
-          {{ include "slotwise.passwordSource" . }}
+        {{- with include "slotwise.passwordVariables" . }}
+        {{- . | nindent 8 }}
         {{- end }}
         {{- include "slotwise.clientEnvironment" . | nindent 8 }}
+        {{- with .Values.extraEnv }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       ports:
         - { name: redis, containerPort: 6379 }
         {{- if not $isSingle }}
@@ -59,22 +88,29 @@ spec:
       # The server answers the probes over plain HTTP and without a password, whatever it demands of other clients.
       {{- if $isSingle }}
       startupProbe: # allows an hour for loading a large data set
-        httpGet: { path: /ready, port: metrics }
-        periodSeconds: 10
-        failureThreshold: 360
+        {{- $timing := dict "periodSeconds" 1 "failureThreshold" 3600 }}
+        {{- include "slotwise.probe" (dict "path" "/ready" "defaults" $timing "changes" .Values.startupProbe) | nindent 8 }}
       {{- else }}
       startupProbe:
-        httpGet: { path: /health, port: metrics }
-        periodSeconds: 5
-        failureThreshold: 60
+        {{- $timing := dict "periodSeconds" 1 "failureThreshold" 300 }}
+        {{- include "slotwise.probe" (dict "path" "/health" "defaults" $timing "changes" .Values.startupProbe) | nindent 8 }}
       {{- end }}
       readinessProbe: # fails until the server has its data, so that a rolling update or an eviction waits for that
-        httpGet: { path: /ready, port: metrics }
-        periodSeconds: 5
+        {{- $timing := dict "periodSeconds" 2 "failureThreshold" 7 }}
+        {{- if $pausesItself }}
+        {{- $timing = set $timing "initialDelaySeconds" 10 }}
+        # The delay is the only pause while the pods that are being replaced lack the preStop hook below.
+        {{- end }}
+        {{- include "slotwise.probe" (dict "path" "/ready" "defaults" $timing "changes" .Values.readinessProbe) | nindent 8 }}
       livenessProbe:
-        httpGet: { path: /health, port: metrics }
-        periodSeconds: 10
-        failureThreshold: 6
+        {{- $timing = dict "periodSeconds" 10 "failureThreshold" 6 }}
+        {{- include "slotwise.probe" (dict "path" "/health" "defaults" $timing "changes" .Values.livenessProbe) | nindent 8 }}
+      {{- if $pausesItself }}
+      # Before 1.34, Kubernetes ignores minReadySeconds here, and deletes the next pod at once. The server therefore keeps serving for that long.
+      lifecycle:
+        preStop:
+          exec: { command: [sleep, {{ quote $ownPause }}] }
+      {{- end }}
       resources:
         {{- toYaml .Values.resources | nindent 8 }}
       volumeMounts:
@@ -82,38 +118,24 @@ spec:
         {{- if .Values.tls.existingSecret }}
         {{- include "slotwise.tlsMount" . | nindent 8 }}
         {{- end }}
+        {{- if .Values.auth.users }}
+        - { name: slotwise-users, mountPath: /run/slotwise-users, readOnly: true }
+        {{- end }}
         {{- with .Values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-    {{- if $isCluster }}
-    # Pods come back with new addresses. A node that cannot reach all others looks up the first six by name, and introduces itself again.
-    - name: meet
-      {{- include "slotwise.containerFields" . | nindent 6 }}
-      command:
-        - sh
-        - -uc
-        - |
-          {{- include "slotwise.scriptPreamble" . | nindent 10 }}
-          trap 'exit 0' TERM # PID 1 ignores a signal that it does not handle
-          while sleep 10 & wait $!; do
-              cli cluster nodes | grep -q disconnected || continue
-              for number in 0 1 2 3 4 5; do
-                  ip=$(getent hosts "{{ $name }}-$number.{{ $name }}" | cut -d ' ' -f 1)
-                  [ -z "$ip" ] || cli cluster meet "$ip" 6379 >/dev/null
-              done
-          done
-      env:
-        {{- include "slotwise.clientEnvironment" . | nindent 8 }}
-      {{- include "slotwise.scriptResources" . | nindent 6 }}
-      {{- if .Values.tls.existingSecret }}
-      volumeMounts:
-        {{- include "slotwise.tlsMount" . | nindent 8 }}
-      {{- end }}
+    {{- with .Values.extraContainers }}
+    {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- if or (not .Values.storage.enabled) .Values.tls.existingSecret .Values.extraVolumes }}
+  {{- if or (not .Values.storage.enabled) .Values.storage.existingClaim .Values.auth.users .Values.tls.existingSecret .Values.extraVolumes }}
   volumes:
     {{- if not .Values.storage.enabled }}
     - { name: data, emptyDir: {} }
+    {{- else if .Values.storage.existingClaim }}
+    - { name: data, persistentVolumeClaim: { claimName: {{ quote .Values.storage.existingClaim }} } }
+    {{- end }}
+    {{- if .Values.auth.users }}
+    - { name: slotwise-users, emptyDir: { medium: Memory } }
     {{- end }}
     {{- if .Values.tls.existingSecret }}
     {{- include "slotwise.tlsVolume" . | nindent 4 }}
@@ -128,7 +150,13 @@ spec:
 {{- include "slotwise.checkUpgrade" . }}
 {{- $name := include "slotwise.name" . }}
 {{- $isSingle := eq .Values.mode "single" }}
-{{- $isGroup := eq .Values.mode "group" -}}
+{{- $isGroup := eq .Values.mode "group" }}
+{{- /*
+The policy is immutable, and chart 0.6.0 did not state it for a single server. If a later revision of such a release stated it, a rollback to
+the old revision would try to remove it, and fail. So the chart states the policy only for a StatefulSet that it has created with that policy.
+*/}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $statesPolicy := or (not $running) (dig "metadata" "annotations" "slotwise/states-policy" "" $running) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -138,25 +166,30 @@ metadata:
     {{- include "slotwise.labels" . | nindent 4 }}
   {{- if not $isSingle }}
   annotations: { slotwise/pod-checksum: {{ include "slotwise.serverPod" . | sha256sum | quote }} } # shows whether an upgrade restarts the pods
+  {{- else if $statesPolicy }}
+  annotations: { slotwise/states-policy: "true" }
   {{- end }}
 spec:
   serviceName: {{ quote $name }}
   {{- if $isSingle }}
   replicas: 1
+  {{- if $statesPolicy }}
+  podManagementPolicy: Parallel # otherwise neither an update nor a rollback replaces a pod that cannot start
+  {{- end }}
   {{- else if $isGroup }}
   replicas: {{ include "slotwise.replicas" . }} # as many as --group-members lists
   podManagementPolicy: Parallel
-  minReadySeconds: 30 # a restarted member may be the next primary, and DNS caches keep its old address for this long
+  minReadySeconds: {{ include "slotwise.pauseSeconds" . }} # a restarted member may be the next primary, and DNS caches keep its old address for this long
   {{- else }}
   replicas: {{ include "slotwise.replicas" . }} # run scale.sh before you change this
   podManagementPolicy: Parallel
-  minReadySeconds: 10 # a restarted replica must have caught up before its primary stops
+  minReadySeconds: {{ include "slotwise.pauseSeconds" . }} # a restarted replica must have caught up before its primary stops
   {{- end }}
   selector:
     matchLabels: { app: {{ quote $name }} }
   template:
     {{- include "slotwise.serverPod" . | nindent 4 }}
-  {{- if .Values.storage.enabled }}
+  {{- if and .Values.storage.enabled (not .Values.storage.existingClaim) }}
   volumeClaimTemplates:
     - metadata:
         name: data

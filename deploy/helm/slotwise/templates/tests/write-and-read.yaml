@@ -49,6 +49,9 @@ spec:
           {{- if .Values.group.proxy.enabled }}
           write_and_read -h {{ $name }}-primary
           {{- end }}
+          {{- if (.Values.readOnlyService).enabled }}
+          expect role:slave -h {{ $name }}-replicas info replication
+          {{- end }}
           {{- else }}
           for number in $(seq 0 {{ sub (int .Values.cluster.nodes) 1 }}); do
               host={{ $name }}-$number.{{ $name }}
