@@ -92,6 +92,17 @@ monitoring_agents() (
     rm -f ./*.deb && touch ../complete
 )
 
+# The proxy of the Helm chart. Unpacked instead of installed, because the package starts a service.
+haproxy_program() (
+    [ ! -e target/haproxy/complete ] && command -v apt-get >/dev/null 2>&1 || return 0
+    say "unpacking HAProxy in target/haproxy"
+    mkdir -p target/haproxy/packages && cd target/haproxy/packages || return
+    download() { timeout 300 apt-get download -qq haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1; }
+    download || { as_root apt-get update -qq && download; } || return
+    for package in *.deb; do dpkg-deb -x "$package" .. || return; done
+    rm -f ./*.deb && touch ../complete
+)
+
 # A distribution's Python is built with PGO, and runs the tests faster than one from pyenv.
 test_runner() { python_packages target/venv tests/requirements.txt /usr/bin/python3; }
 
@@ -110,6 +121,7 @@ conda_program actionlint 1.7.12 target/actionlint
 kubernetes_programs
 node_packages
 monitoring_agents
+haproxy_program
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
 python_packages target/venv-search tests/requirements-search.txt python3
 python_packages target/venv-queues tests/requirements-queues.txt /usr/bin/python3

@@ -188,8 +188,8 @@ class Kubernetes(Example):
         """Applies directories of deploy/kubernetes."""
         self.apply([one for example in examples for one in kustomize(example)])
 
-    def apply(self, objects):
-        """Starts the pods, runs each Job and CronJob once, and waits until all pods are ready."""
+    def add_pods(self, objects):
+        """Gives the pods of each StatefulSet their addresses and names."""
         services = [one for one in objects if one["kind"] == "Service"]
         for one in objects:
             if one["kind"] == "StatefulSet":
@@ -199,6 +199,10 @@ class Kubernetes(Example):
                     name = f"{one['metadata']['name']}-{number}"
                     self.pods[name] = pod_of(one)
                     self.connect(name, self.new_address(), f"{name}.{domain}", f"{name}.{domain}.shop.svc", *service_names)
+
+    def apply(self, objects):
+        """Starts the pods, runs each Job and CronJob once, and waits until all pods are ready."""
+        self.add_pods(objects)
         for name in self.pods:
             self.start(name)
         self.run_jobs(objects, "Job")
@@ -233,7 +237,7 @@ class Kubernetes(Example):
                 env[variable["name"]] = fields[field["fieldPath"]]
             else:
                 source = variable["valueFrom"]["secretKeyRef"]
-                if source["name"] in self.secrets or not source["optional"]:
+                if source["name"] in self.secrets or not source.get("optional"):
                     env[variable["name"]] = self.secrets[source["name"]][source["key"]]
         return env
 

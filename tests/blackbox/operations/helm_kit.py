@@ -1,5 +1,6 @@
 """Runs Helm on the chart, a Kubernetes API server on loopback to install it into, and the chart's containers under crun."""
 
+import base64
 import json
 import os
 import secrets
@@ -8,20 +9,29 @@ from contextlib import ExitStack
 
 import programs
 import yaml
-from example_kit import DEPLOY, Kubernetes
+from example_kit import DEPLOY, Kubernetes, pod_of
 from lossless_kit import PATIENT
 from manual_kit import FENCE
 from support import ROOT, WAIT_SECONDS_MIN, free_port, wait_until
 from tls_kit import Authority, openssl
 
 CHART = DEPLOY / "helm/slotwise"
+CHART_OF_0_6_0 = ROOT / "tests/blackbox/stored/slotwise-0.6.0.tgz"
 MODES = ["single", "group", "cluster"]
 # Values that turn on every optional object and field of the chart.
 EVERYTHING = {
-    "auth": {"existingSecret": "credentials", "passwordKey": "redis-password"},
+    "auth": {"existingSecret": "credentials", "passwordKey": "redis-password", "secondPasswordKey": "new",
+             "users": [{"name": "app", "rules": "~app:* +@all -@dangerous"}]},
     "tls": {"existingSecret": "certificate"},
     "backup": {"enabled": True, "className": "cheap"},
-    "monitoring": {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}},
+    "monitoring": {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}, "prometheusRule": {"enabled": True}},
+    "service": {"annotations": {"note": "yes"}},
+    "networkPolicy": {
+        "enabled": True, "clientsFrom": [{"ipBlock": {"cidr": "192.0.2.0/24"}}], "metricsFrom": [{"namespaceSelector": {}}],
+        "extraIngress": [{"ports": [{"port": 8080}]}],
+    },
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "readinessProbe": {"timeoutSeconds": 3},
     "storage": {"className": "fast"},
     "image": {"repository": "registry.example:5000/slotwise", "pullPolicy": "Always"},
     "imagePullSecrets": [{"name": "registry"}],
@@ -106,12 +116,19 @@ class Release(Kubernetes):
         certificate, key = authority.sign("server", extensions=f"subjectAltName=DNS:{NAME}.shop.svc,DNS:*.{NAME}.shop.svc")
         files = {"ca.crt": authority.certificate, "tls.crt": certificate, "tls.key": key}
         self.secrets = {"credentials": {"redis-password": PASSWORD}, "certificate": {name: path.read_text() for name, path in files.items()}}
+        self.secrets[NAME] = {"password": PASSWORD}  # in place of the generated one
 
     def install(self):
         self.apply([one for one in self.objects if not hook_of(one) and one["kind"] != "CronJob"])
 
     def cli(self, name, *words):
         return self.containers[name].execute("sh", "-c", 'exec redis-cli $CLI_TLS_OPTIONS "$@"', "sh", *words).stdout.strip()
+
+    def change_values(self, values, *options):
+        """Pods that start from now on have these values, with the changes that the options of Helm make."""
+        self.values = values
+        self.objects = render(values, *options)
+        self.pods = dict.fromkeys(self.pods, pod_of(only(self.objects, "StatefulSet")))
 
     def outcome(self, workload):
         """The exit status and the log of a Pod or Job."""
@@ -140,7 +157,7 @@ class Release(Kubernetes):
 
 
 class ApiServer(ExitStack):
-    """kube-apiserver and its etcd. There are no controllers and no kubelet, so it validates and stores objects, but runs no pod."""
+    """kube-apiserver and its etcd. There is no kubelet, so it validates and stores objects, but runs no pod."""
 
     def __init__(self, directory):
         super().__init__()
@@ -176,6 +193,10 @@ class ApiServer(ExitStack):
             return run("kubectl", "get", "--raw", "/readyz", kubeconfig=self.kubeconfig).returncode == 0
         wait_until(is_ready, 180, "the API server")
 
+    def start_controller(self, name, *arguments):
+        """Starts kube-controller-manager or kube-scheduler."""
+        self.spawn(name, f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0", *arguments)
+
     def spawn(self, name, *arguments):
         with (self.dir / f"{name}.log").open("w") as log:
             process = subprocess.Popen([program(name), *arguments], env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -205,17 +226,26 @@ class Namespace:
     def get(self, kinds):
         return json.loads(output_of(self.kubectl("get", kinds, "--output", "json")))["items"]
 
-    def set_ready(self, name, count):
-        """Reports how many pods of a StatefulSet are ready, as its controller would."""
-        status = json.dumps({"status": {"replicas": count, "readyReplicas": count}})
+    def secret(self, name):
+        data = json.loads(output_of(self.kubectl("get", "secret", name, "--output", "json")))["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()}
+
+    def set_secret(self, name, **passwords):
+        """Creates the Secret, or changes some of its keys."""
+        if self.create([{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": passwords}]).returncode:
+            output_of(self.kubectl("patch", "secret", name, "--patch", json.dumps({"stringData": passwords})))
+
+    def set_ready(self, name, count, updated=None):
+        """Reports how many pods of a StatefulSet are ready, and how many have its current revision, as its controller would."""
+        status = json.dumps({"status": {"replicas": count, "readyReplicas": count, "updatedReplicas": updated or count}})
         output_of(self.kubectl("patch", "statefulset", name, "--subresource", "status", "--type", "merge", "--patch", status))
 
     def helm(self, *arguments, text=None):
         return run("helm", "--namespace", self.name, *arguments, text=text, kubeconfig=self.kubeconfig)
 
-    def install(self, values, *options, release="cache"):
-        return self.helm("install", release, CHART, "--values", "-", *options, text=json.dumps(values))
+    def install(self, values, *options, release="cache", chart=CHART):
+        return self.helm("install", release, chart, "--values", "-", *options, text=json.dumps(values))
 
-    def upgrade(self, values, release="cache"):
+    def upgrade(self, values, *options, release="cache"):
         """Leaves out the hooks, because their pods would never run here."""
-        return self.helm("upgrade", release, CHART, "--values", "-", "--no-hooks", text=json.dumps(values))
+        return self.helm("upgrade", release, CHART, "--values", "-", "--no-hooks", *options, text=json.dumps(values))

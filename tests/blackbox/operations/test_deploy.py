@@ -281,12 +281,13 @@ def test_the_kubernetes_cluster_is_not_scaled_to_an_invalid_size(count, scratch)
     assert done.returncode == 2 and "even number, at least 6" in done.stderr
 
 
-def test_scheduled_backups_of_a_cluster_are_rotated(clusters, scratch):
+@pytest.mark.parametrize("options", [(), ("--cluster",)], ids=["detected", "requested"])
+def test_scheduled_backups_of_a_cluster_are_rotated(clusters, scratch, options):
     node = clusters.node()
     with node.client() as client:
         client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     environment = {"PATH": f"{Path(support.default_slotwise()).parent}:{os.environ['PATH']}"}
-    command = [DEPLOY / "docker/scheduled-backup.sh", scratch, "2", "-p", str(node.port), "--cluster"]
+    command = [DEPLOY / "docker/scheduled-backup.sh", scratch, "2", "-p", str(node.port), *options]
     for _ in range(3):
         subprocess.run(command, env=environment, check=True, timeout=60)
     assert [sorted(os.listdir(backup)) for backup in scratch.glob("slotwise-*")] == [["cluster.json", "node-1.rdb.gz"]] * 2

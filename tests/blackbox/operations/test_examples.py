@@ -137,7 +137,6 @@ def test_the_kubernetes_cluster_forms_in_lossless_mode_with_a_password(image, sc
             assert not example.is_open(pod)
             wait_until(lambda pod=pod: "cluster_lossless_in_sync:1" in example.cli(pod, "cluster", "info"), 30, f"{pod} to be in sync")
             assert example.cli(pod, "-c", "incr", "key") == str(number)
-            assert "myself" in example.cli(f"{pod}/meet", "cluster", "nodes")
 
 
 def test_a_sentinel_takes_a_changed_password_for_itself_and_all_primaries(image, scratch):

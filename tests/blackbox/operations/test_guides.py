@@ -31,7 +31,8 @@ NOT_RUN = {
     ("install", "From source"): "needs a release build",
     **{("reference/helm", heading): "needs Kubernetes; test_helm_procedures.py runs it on the chart's containers"
        for heading in ("Prepare the restore", "Restore a single server", "Restore a group", "Restore a cluster", "Finish the restore",
-                       "Replace a lost volume", "Shell functions for a cluster")},
+                       "Replace a lost volume", "Shell functions for a cluster", "Change the password", "In a group or a cluster", "On a single server")},
+    ("reference/helm", "Let a rollback repair a single server"): "needs Kubernetes; test_helm_controllers.py runs it",
     ("performance", "Measure your own machine"): "takes minutes; test_benchmarks.py runs a part",
 }
 # The sections that test_manual.py runs. None is the text below the title.

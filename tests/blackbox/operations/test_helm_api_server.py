@@ -12,19 +12,25 @@ from pathlib import Path
 import pytest
 import support
 from example_kit import DEPLOY, pod_of, template_of
-from helm_kit import CHART, EVERYTHING, MODES, NAME, SECURE, ApiServer, Namespace, blocks_of, error_of, objects_in, only, output_of
+from helm_kit import CHART, CHART_OF_0_6_0, EVERYTHING, MODES, NAME, SECURE, ApiServer, Namespace, blocks_of, error_of, objects_in, only, output_of
 
 MANIFESTS_OF_0_5_0 = support.ROOT / "tests/blackbox/stored/kubernetes-0.5.0"
 WORKLOADS = "statefulsets,deployments,jobs,cronjobs"
-# Stands in for the definition that the Prometheus operator installs. It accepts any fields.
-SERVICE_MONITORS = {
-    "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
-    "spec": {
-        "group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
-        "versions": [{"name": "v1", "served": True, "storage": True,
-                      "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}],
-    },
-}
+SERVER_COUNTS = {"single": 1, "group": 3, "cluster": 6}
+NO_PASSWORD = {"auth": {"enabled": False}}
+
+
+def definition_of(kind):
+    """Stands in for a definition that the Prometheus operator installs. It accepts any fields."""
+    plural = f"{kind.lower()}s"
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{plural}.monitoring.coreos.com"},
+        "spec": {
+            "group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": True, "storage": True,
+                          "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}],
+        },
+    }
 
 
 @pytest.fixture(scope="module")
@@ -32,14 +38,19 @@ def api_server():
     with tempfile.TemporaryDirectory(prefix="kubernetes-", dir=support.scratch_root()) as directory, ApiServer(Path(directory)) as server:
         server.start()
         namespace = Namespace(server)
-        output_of(namespace.create([SERVICE_MONITORS]))
-        support.wait_until(lambda: namespace.kubectl("get", "servicemonitors").returncode == 0, 60, "the definition of ServiceMonitor")
+        output_of(namespace.create([definition_of("ServiceMonitor"), definition_of("PrometheusRule")]))
+        support.wait_until(lambda: namespace.kubectl("get", "servicemonitors,prometheusrules").returncode == 0, 60, "the definitions")
         yield server
 
 
 @pytest.fixture
 def namespace(api_server):
     return Namespace(api_server)
+
+
+def server_variables(namespace):
+    [servers] = namespace.get("statefulsets")
+    return {variable["name"] for variable in pod_of(servers)["containers"][0]["env"]}
 
 
 def pod_for(workload):
@@ -67,24 +78,24 @@ def check_release(namespace):
 @pytest.mark.parametrize("mode", MODES)
 def test_a_release_is_installed_upgraded_rolled_back_and_uninstalled(namespace, mode):
     storage = {"mode": mode, "storage": EVERYTHING["storage"]}
-    notes = output_of(namespace.install(storage))
+    notes = output_of(namespace.install(storage | NO_PASSWORD))
     assert f".{namespace.name}.svc:" in notes and "NONE" in notes
     check_release(namespace)
 
-    namespace.set_ready(NAME, {"single": 1, "group": 3, "cluster": 6}[mode])
+    namespace.set_ready(NAME, SERVER_COUNTS[mode])
     for tag in ("first", "second"):  # the second upgrade changes the pods of existing Jobs
         notes = output_of(namespace.upgrade(EVERYTHING | storage | {"image": {"tag": tag}}))
     assert "in the Secret credentials" in notes
     images = {container["image"] for workload in namespace.get("statefulsets,jobs,cronjobs") for container in pod_of(workload)["containers"]}
     assert images == {"slotwise:second"}
-    assert len(namespace.get("servicemonitors")) == 1
+    assert len(namespace.get("servicemonitors,prometheusrules")) == 2
     check_release(namespace)
 
     output_of(namespace.helm("rollback", "cache", "2", "--no-hooks"))
     assert pod_of(only(namespace.get("statefulsets"), "StatefulSet"))["containers"][0]["image"] == "slotwise:first"
 
     output_of(namespace.helm("uninstall", "cache"))
-    left = namespace.get(f"{WORKLOADS},services,configmaps,secrets,poddisruptionbudgets,persistentvolumeclaims,servicemonitors")
+    left = namespace.get(f"{WORKLOADS},services,configmaps,secrets,poddisruptionbudgets,persistentvolumeclaims,servicemonitors,networkpolicies")
     assert [one["metadata"]["name"] for one in left] == ["cache-slotwise-backups"]
 
 
@@ -106,6 +117,7 @@ def test_an_upgrade_that_would_harm_the_servers_changes_nothing(namespace):
         ("single", {"storage": {"size": "20Gi"}}, "Enlarge the volumes"),
         ("single", {"storage": {"className": "fast"}}, "Enlarge the volumes"),
         ("single", {"storage": {"enabled": False}}, "Enlarge the volumes"),
+        ("single", {"storage": {"existingClaim": "mine"}}, "Enlarge the volumes"),
         ("single", {"fullnameOverride": "other"}, f"Set fullnameOverride={releases['single']}-slotwise."),
         ("group", {"group": {"members": 5}}, "cannot change group.members"),
         ("group", {"group": {"name": "other"}}, "cannot change group.name"),
@@ -126,16 +138,137 @@ def test_an_upgrade_restarts_no_server_while_another_one_is_down(namespace, mode
     output_of(namespace.upgrade(values | {"backup": {"enabled": True}}))  # restarts no server
     output_of(namespace.upgrade(new_image | {"allowUnsafeUpgrade": True}))
     assert "allowUnsafeUpgrade" in error_of(namespace.upgrade(values))
+    namespace.set_ready(NAME, servers, updated=servers - 1)
+    assert f"has reached only {servers - 1} of the {servers} servers" in error_of(namespace.upgrade(values))
     namespace.set_ready(NAME, servers)
     output_of(namespace.upgrade(values))
 
 
 def test_an_upgrade_removes_the_password_or_tls_only_on_request(namespace):
     output_of(namespace.install(SECURE))
-    assert "would remove the password" in error_of(namespace.upgrade({"image": {"tag": "new"}}))
+    assert "would replace the password" in error_of(namespace.upgrade({"image": {"tag": "new"}}))
+    assert "would remove the password" in error_of(namespace.upgrade(SECURE | NO_PASSWORD))
     assert "would turn TLS off" in error_of(namespace.upgrade({"auth": SECURE["auth"]}))
     output_of(namespace.upgrade(SECURE | {"image": {"tag": "new"}}))  # a single server need not be ready
-    assert "NONE" in output_of(namespace.upgrade({"allowUnsafeUpgrade": True}))
+    assert "NONE" in output_of(namespace.upgrade(NO_PASSWORD | {"allowUnsafeUpgrade": True}))
+
+
+def test_a_generated_password_outlasts_upgrades_rollbacks_and_the_release(namespace):
+    values = {"auth": {"users": [{"name": "app", "rules": "+get"}]}}
+    notes = output_of(namespace.install(values))
+    generated = namespace.secret(NAME)
+    assert generated.keys() == {"password", "app"} and generated["password"] != generated["app"] and len(generated["password"]) >= 32
+    assert f"in the Secret {NAME}" in notes and generated["password"] not in notes
+    assert "SLOTWISE_PASSWORD" in server_variables(namespace)
+
+    output_of(namespace.helm("upgrade", "cache", CHART, "--set", "image.tag=new"))  # with its hooks
+    assert namespace.secret(NAME) == generated
+    namespace.set_secret(NAME, password="changed")
+    output_of(namespace.helm("rollback", "cache", "1"))
+    output_of(namespace.helm("uninstall", "cache"))
+    output_of(namespace.install(values))
+    assert namespace.secret(NAME) == generated | {"password": "changed"}
+
+    output_of(namespace.install({}, release="other"))
+    assert namespace.secret("other-slotwise")["password"] != generated["password"]
+    output_of(namespace.kubectl("delete", "secret", NAME))
+    assert "has been deleted" in error_of(namespace.upgrade(values))
+
+
+@pytest.mark.parametrize("options", [(), ("--reuse-values",)], ids=["values", "reuse-values"])
+@pytest.mark.parametrize("auth", [{}, {"existingSecret": "missing", "optional": True}], ids=["no-secret", "optional-secret"])
+@pytest.mark.parametrize("mode", MODES)
+def test_a_release_of_0_6_0_without_a_password_must_choose(namespace, mode, auth, options):
+    values = {"mode": mode, "auth": auth, "backup": {"enabled": True}, "monitoring": {"serviceMonitor": {"enabled": True}}}
+    output_of(namespace.install(values, chart=CHART_OF_0_6_0))
+    namespace.set_ready(NAME, SERVER_COUNTS[mode])
+    for more in ({}, {"allowUnsafeUpgrade": True}):
+        error = error_of(namespace.upgrade(values | more, *options))
+        assert "runs without a password" in error and "auth.enabled=false" in error
+    assert "NONE" in output_of(namespace.upgrade(values, *options, "--set", "auth.enabled=false"))
+    assert "SLOTWISE_PASSWORD" not in server_variables(namespace)
+    check_release(namespace)
+    output_of(namespace.helm("rollback", "cache", "1", "--no-hooks"))
+
+
+def test_a_release_without_a_password_gets_one_on_request(namespace):
+    output_of(namespace.install(NO_PASSWORD))
+    assert "runs without a password" in error_of(namespace.upgrade({}))
+    assert "NOW DEMAND A PASSWORD" in output_of(namespace.helm("upgrade", "cache", CHART, "--set", "auth.enabled=true"))
+    assert namespace.secret(NAME)["password"] and "SLOTWISE_PASSWORD" in server_variables(namespace)
+
+
+def test_an_installation_onto_the_volumes_of_a_release_without_a_password_must_choose(namespace):
+    specification = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
+    output_of(namespace.create([{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{NAME}-0"}, "spec": specification}]))
+    assert "has volumes from before" in error_of(namespace.install({}))
+    output_of(namespace.install({"auth": {"enabled": True}}))
+
+
+@pytest.mark.parametrize("mode, secret", [("group", ""), ("cluster", "mine")], ids=["generated", "existing"])
+def test_a_password_changes_only_in_steps_that_lock_nobody_out(namespace, mode, secret):
+    def upgrade(**auth):
+        return namespace.upgrade({"mode": mode, "auth": {"existingSecret": secret, **auth}})
+
+    if secret:
+        namespace.set_secret(secret, password="old")
+    output_of(namespace.install({"mode": mode, "auth": {"existingSecret": secret}}))
+    namespace.set_ready(NAME, SERVER_COUNTS[mode])
+    assert "has no password under that key" in error_of(upgrade(secondPasswordKey="new"))
+    namespace.set_secret(secret or NAME, new="new")
+    assert "would replace the password" in error_of(upgrade(passwordKey="new", secondPasswordKey="password"))
+    output_of(upgrade(secondPasswordKey="new"))
+    assert "SLOTWISE_SECOND_PASSWORD" in server_variables(namespace)
+    assert "would replace the password" in error_of(upgrade(passwordKey="new"))
+    output_of(upgrade(passwordKey="new", secondPasswordKey="password"))
+    output_of(upgrade(passwordKey="new"))
+    assert "SLOTWISE_SECOND_PASSWORD" not in server_variables(namespace)
+    assert "would replace the password" in error_of(upgrade())
+    namespace.set_secret(secret or NAME, password="new")
+    output_of(upgrade())
+
+
+@pytest.mark.parametrize("values, needs_step", [
+    ({"mode": "cluster"}, True),
+    ({"mode": "cluster", "image": {"tag": "latest"}}, True),
+    ({"mode": "cluster", "tls": SECURE["tls"]}, False),
+    ({"mode": "group"}, False),
+    ({"mode": "single"}, False),
+], ids=str)
+def test_only_a_cluster_of_0_6_0_without_tls_needs_a_step_to_keep_its_password(namespace, values, needs_step):
+    values = values | {"auth": {"existingSecret": "credentials"}}
+    namespace.set_secret("credentials", password="secret")
+    output_of(namespace.install(values, chart=CHART_OF_0_6_0))
+    namespace.set_ready(NAME, SERVER_COUNTS[values["mode"]])
+    if needs_step:
+        assert "cluster-bus-port-protected-mode no" in error_of(namespace.upgrade(values))
+        output_of(namespace.upgrade(values | {"directives": ["cluster-bus-port-protected-mode no"]}))
+    output_of(namespace.upgrade(values))
+
+
+def test_an_upgrade_keeps_an_existing_claim(namespace):
+    output_of(namespace.install({"storage": {"existingClaim": "mine"}}))
+    check_release(namespace)
+    assert "Enlarge the volumes" in error_of(namespace.upgrade({"image": {"tag": "new"}}))
+    for storage in ({"existingClaim": "other"}, {"enabled": False}):
+        assert "would take the claim mine" in error_of(namespace.upgrade({"storage": storage}))
+    output_of(namespace.upgrade({"storage": {"existingClaim": "mine"}, "image": {"tag": "new"}}))
+
+
+@pytest.mark.parametrize("mode, exposed", [("single", {NAME}), ("group", {f"{NAME}-primary", f"{NAME}-replicas"})])
+def test_a_load_balancer_exposes_only_the_client_port(namespace, mode, exposed):
+    service = {"type": "LoadBalancer", "annotations": {"internal": "true"}, "loadBalancerSourceRanges": ["192.0.2.0/24"]}
+    output_of(namespace.install({"mode": mode}))
+    output_of(namespace.upgrade({"mode": mode, "service": service, "readOnlyService": service | {"enabled": mode == "group"}}))
+    services = namespace.get("services")
+    balancers = [one for one in services if one["spec"]["type"] == "LoadBalancer"]
+    assert {one["metadata"]["name"] for one in balancers} == exposed
+    for one in balancers:
+        assert [port["port"] for port in one["spec"]["ports"]] == [6379]
+        assert (one["metadata"]["annotations"]["internal"], one["spec"]["loadBalancerSourceRanges"]) == ("true", ["192.0.2.0/24"])
+    [scraped] = [one for one in services if one["metadata"]["labels"].get("app") == NAME]
+    assert "metrics" in [port["name"] for port in scraped["spec"]["ports"]]
+    output_of(namespace.helm("rollback", "cache", "1", "--no-hooks"))
 
 
 def test_taking_over_the_manifests_keeps_their_password_if_they_have_one(namespace):
@@ -143,10 +276,10 @@ def test_taking_over_the_manifests_keeps_their_password_if_they_have_one(namespa
         return namespace.install({}, "--take-ownership", "--force-conflicts", release="slotwise")
 
     output_of(namespace.kubectl("apply", "--filename", MANIFESTS_OF_0_5_0 / "single.yaml"))
-    output_of(namespace.kubectl("create", "secret", "generic", "slotwise", "--from-literal=password=secret"))
-    assert "would remove the password" in error_of(take_over())
-    output_of(namespace.kubectl("delete", "secret", "slotwise"))
+    assert "runs without a password" in error_of(take_over())
+    namespace.set_secret("slotwise", password="secret")
     output_of(take_over())
+    assert namespace.secret("slotwise") == {"password": "secret"} and "SLOTWISE_PASSWORD" in server_variables(namespace)
 
 
 def test_the_restore_pod_of_the_manual_is_admitted(namespace):
@@ -172,8 +305,9 @@ def test_the_storage_size_changes_once_the_stateful_set_is_deleted(namespace):
     assert claim["spec"]["resources"]["requests"] == {"storage": "20Gi"}
 
 
-@pytest.mark.parametrize("example", ["single", "group", "cluster", "cluster-lossless", "backup"])
+@pytest.mark.parametrize("example", ["group", "cluster", "cluster-lossless", "backup"])
 def test_the_manifests_update_an_installation_of_0_5_0(namespace, example):
+    """The example "single" needs a step before the update, which test_helm_controllers.py follows."""
     def identities():
         objects = namespace.get("statefulsets,deployments,cronjobs,services,configmaps,poddisruptionbudgets,persistentvolumeclaims")
         return {(one["kind"], one["metadata"]["name"], one["metadata"]["uid"]) for one in objects}

@@ -4,12 +4,13 @@ import base64
 import gzip
 import os
 import shlex
+import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from example_kit import DEPLOY, pod_of
-from helm_kit import EVERYTHING, MODES, NAME, SECURE, TIMING, Release, hook_of, only, render
+from helm_kit import EVERYTHING, MODES, NAME, PASSWORD, SECURE, TIMING, Release, hook_of, only, render
 from image_kit import Container
 from support import WAIT_SECONDS_MIN, wait_until
 
@@ -65,7 +66,7 @@ def test_a_single_server_takes_its_settings_and_is_tested_scraped_and_backed_up(
 
 def test_a_cache_without_storage_or_a_password_writes_no_file(image, scratch):
     pod = f"{NAME}-0"
-    with Release(image, scratch, {"storage": {"enabled": False}}) as release:
+    with Release(image, scratch, {"storage": {"enabled": False}, "auth": {"enabled": False}}) as release:
         release.install()
         assert release.helm_test()[0] == 0
         assert release.cli(pod, "set", "key", "value") == "OK"
@@ -97,6 +98,68 @@ def test_a_group_fails_over_and_is_tested_and_backed_up(image, scratch):
         assert b"before" in backup and b"after" in backup
 
 
+def test_the_users_take_their_passwords_from_secrets(image, scratch):
+    def as_user(user, password, *words):
+        return release.cli(pod, "--user", user, "--pass", password, "--no-auth-warning", *words)
+
+    pod = f"{NAME}-0"
+    users = [
+        {"name": "app", "rules": "~app:$(POD):* +@all -@dangerous", "secondPasswordKey": "app-new"},
+        {"name": "reports", "rules": "+ping (~* +get)", "existingSecret": "reports", "passwordKey": "password"},
+    ]
+    with Release(image, scratch, {"auth": {"users": users}}) as release:
+        release.secrets[NAME] |= {"app": f"{PASSWORD}!", "app-new": "newer"}
+        release.secrets["reports"] = {"password": "read only"}
+        release.install()
+        for password in (f"{PASSWORD}!", "newer"):
+            assert as_user("app", password, "set", "app:$(POD):1", "value") == "OK"
+        assert as_user("app", "newer", "set", "other", "value").startswith("NOPERM")
+        assert as_user("reports", "read only", "get", "app:$(POD):1") == "value"
+        assert as_user("reports", "read only", "del", "app:$(POD):1").startswith("NOPERM")
+        assert as_user("reports", "newer", "ping").startswith("NOAUTH")
+        assert "newer" not in release.containers[pod].shell("cat /run/slotwise-users/* /proc/1/cmdline /proc/1/environ")
+
+        release.secrets["reports"]["password"] = ""
+        container = release.run_in(pod, release.pods[pod], release.pods[pod]["initContainers"][0])
+        assert container.process.wait(WAIT_SECONDS_MIN) == 1 and "The password of the user reports is empty" in container.log
+
+
+def test_a_chart_that_is_only_rendered_waits_for_the_secret(image, scratch):
+    with Release(image, scratch, {}) as release:
+        [hook] = [one for one in release.objects if hook_of(one) == "pre-install,pre-upgrade"]
+        assert release.outcome(hook) == (0, "")
+        del release.secrets[NAME]
+        status, log = release.outcome(hook)
+        assert status == 1 and f"Create the Secret {NAME}" in log
+
+
+def test_the_jobs_of_a_cluster_leave_a_stranger_at_a_stale_address_alone(image, scratch):
+    values = {"mode": "cluster", "directives": TIMING, "backup": {"enabled": True}}
+    with Release(image, scratch, values) as release:
+        release.add_pods(release.objects)
+        stranger, *others = release.pods
+        own_pod = release.pods[stranger]
+        release.pods[stranger] = pod_of(only(render(values | {"auth": {"existingSecret": NAME}}, release="other"), "StatefulSet"))
+        for pod in release.pods:
+            release.start(pod)
+        for pod in release.pods:
+            release.containers[pod].wait_until_healthy()
+        [job] = [one for one in release.objects if one["kind"] == "Job" and "create" in one["metadata"]["name"]]
+        create = release.start_once(job)
+        wait_until(lambda: create.log.count("Waiting for pod 0") >= 2, 60, "the Job to reject the stranger")
+        assert all("cluster_known_nodes:1" in release.cli(pod, "cluster", "info").split() for pod in release.pods)
+
+        assert release.cli(stranger, "cluster", "addslotsrange", "0", "16383") == "OK"
+        assert release.outcome(only(release.objects, "CronJob"))[0] == 1, "only the stranger has slots to back up"
+
+        release.containers[stranger].stop("KILL")
+        shutil.rmtree(scratch / f"data-{stranger}")
+        release.pods[stranger] = own_pod
+        release.start(stranger)
+        release.finish(create)
+        release.wait_until_healthy(others[0])
+
+
 def write_kubectl(release, directory):
     """Writes a stand-in for kubectl that runs commands in the containers of the release, and keeps the number of pods in a file."""
     commands = {pod: [*map(str, release.containers[pod].crun), "exec", "test"] for pod in release.pods}
@@ -126,7 +189,6 @@ def test_a_cluster_forms_in_pairs_and_is_tested_backed_up_and_scaled_in(image, s
             wait_until(lambda: "cluster_lossless_in_sync:1" in release.cli(pod, "cluster", "info"), 60, f"{pod} to be in sync")
         for primary, replica in zip(pods[::2], pods[1::2]):
             assert f"master_host:{release.addresses[primary]}" in release.cli(replica, "info", "replication").split()
-        assert "myself" in release.cli(f"{pods[0]}/meet", "cluster", "nodes")
         assert f".{NAME}.shop.svc:6379" in release.cli(pods[1], "set", "key", "value"), "a redirection names a host that the certificate covers"
         release.run_jobs([one for one in release.objects if not hook_of(one)], "Job")  # as after an upgrade
         status, log = release.helm_test()
@@ -153,7 +215,7 @@ def test_a_cluster_forms_in_pairs_and_is_tested_backed_up_and_scaled_in(image, s
 
 @pytest.mark.parametrize("mode", ["group", "cluster"])
 def test_a_password_and_tls_are_turned_on_by_restarting_all_pods_together(image, scratch, mode):
-    values = {"mode": mode, "directives": TIMING, "group": {"proxy": {"enabled": False}}}
+    values = {"mode": mode, "directives": TIMING, "group": {"proxy": {"enabled": False}}, "auth": {"enabled": False}}
     with Release(image, scratch, values) as release:
         release.install()
         wait_until(lambda: release.helm_test()[0] == 0, 60, "all copies to be in sync")
@@ -161,8 +223,7 @@ def test_a_password_and_tls_are_turned_on_by_restarting_all_pods_together(image,
         with ThreadPoolExecutor(len(release.containers)) as threads:
             assert set(threads.map(Container.stop, release.containers.values())) == {0}
 
-        release.objects = render(values | SECURE)
-        release.pods = dict.fromkeys(release.pods, pod_of(only(release.objects, "StatefulSet")))
+        release.change_values(values | SECURE)
         release.swap_addresses(f"{NAME}-0", f"{NAME}-2")  # new pods get new addresses
         for pod in release.pods:
             release.start(pod)
@@ -175,12 +236,15 @@ def test_a_password_and_tls_are_turned_on_by_restarting_all_pods_together(image,
 def test_a_hook_refuses_a_mistake_in_the_directives_but_needs_no_file(image, scratch, mode):
     values = EVERYTHING | {"mode": mode}
     with Release(image, scratch, values) as release:
-        def check(*directives):
-            objects = render(values | {"directives": ["include /etc/users/users.conf", "aclfile /data/users.acl", *directives]})
+        def check(*directives, **changes):
+            objects = render(values | {"directives": ["include /etc/users/users.conf", *directives]} | changes)
             [hook] = [one for one in objects if hook_of(one) == "pre-upgrade"]
             return release.outcome(hook)
 
         assert check("maxmemory-policy allkeys-lru", "tier-dir /mnt/tier", "tier-max-size 1gb") == (0, "")
+        assert check("aclfile /data/users.acl", auth=SECURE["auth"]) == (0, "")
+        status, log = check(auth={"users": [{"name": "app", "rules": "+@reed"}]})
+        assert status == 1 and "+@reed" in log
         for mistake in ("maxmemory-polcy allkeys-lru", "maxmemory-policy allkeys-lur"):
             status, log = check(mistake)
             assert status == 1 and mistake.split()[1] in log

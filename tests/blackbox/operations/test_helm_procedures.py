@@ -1,5 +1,6 @@
 """The procedures of docs/reference/helm.md work as they are written. They run on the chart's containers, with a stand-in for kubectl."""
 
+import base64
 import json
 import os
 import re
@@ -21,12 +22,13 @@ from support import WAIT_SECONDS_MIN, wait_until
 pytestmark = pytest.mark.root
 
 KEYS = [f"key-{number}" for number in range(8)]
-# The stand-in for kubectl hands its arguments to the test, which owns the containers.
+# The stand-in for kubectl and helm hands its arguments to the test, which owns the containers.
 KUBECTL = """
 import json, socket, sys
 with socket.socket(socket.AF_UNIX) as connection:
     connection.connect("kubectl.sock")
-    connection.sendall(json.dumps([sys.argv[1:], sys.stdin.read() if sys.argv[1] == "create" else ""]).encode() + b"\\n")
+    has_input = sys.argv[1] == "create" or "-i" in sys.argv or "/dev/stdin" in sys.argv
+    connection.sendall(json.dumps([sys.argv[1:], sys.stdin.read() if has_input else ""]).encode() + b"\\n")
     status, output, errors = json.load(connection.makefile())
 print(output, end="")
 print(errors, end="", file=sys.stderr)
@@ -43,21 +45,29 @@ class OperatedRelease(Release):
             assert set(threads.map(Container.stop, containers)) == {0}
 
     def kubectl(self, arguments, text):
-        """The exit status, the output and the errors of a kubectl command."""
+        """The exit status, the output and the errors of a command of kubectl or helm."""
         output = ""
         match arguments:
-            case ["exec", pod, *rest]:
+            case ["exec", "-i", pod, *rest] | ["exec", pod, *rest]:
                 # Like kubectl, this runs the command as the pod's user. By default, crun would run it as root.
                 command = [*self.containers[pod].crun, "exec", "--user", "999:0", "test", *rest[rest.index("--") + 1:]]
-                done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=WAIT_SECONDS_MIN)
+                done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=WAIT_SECONDS_MIN)
                 return done.returncode, done.stdout, done.stderr
             case ["get", "pod", pod, "-o", "jsonpath={.status.podIP}"]:
                 output = self.addresses[pod]
+            case ["get", "secret", secret, "-o", "jsonpath={.data.password}"]:
+                output = base64.b64encode(self.secrets[secret]["password"].encode()).decode()
+            case ["patch", "secret", secret, "--patch-file", "/dev/stdin"]:
+                self.secrets[secret] |= json.loads(text)["stringData"]
+            case ["upgrade", "cache", "deploy/helm/slotwise", "--wait", "--timeout", _, "--values", "values.yaml", *options]:
+                self.roll(options)
             case ["scale", "statefulset", name, "--replicas", "0"] if name == NAME:
                 self.stop_pods(self.pods)
             case ["scale", "statefulset", name, "--replicas", count] if (name, int(count)) == (NAME, len(self.pods)):
                 for pod in self.pods:
                     self.start(pod)
+            case ["switch-applications"]:  # a test puts this where the manual says so
+                self.switch_applications()
             case ["create", "-f", "-"]:
                 self.start_restore_pod(yaml.safe_load(text)["spec"])
             case ["wait", "--for=condition=Ready", "pod/restore", _]:
@@ -70,6 +80,35 @@ class OperatedRelease(Release):
                 raise AssertionError(f"teach this function: kubectl {arguments}")
         return 0, output, ""
 
+    def roll(self, options):
+        """Replaces the pods one at a time, as an upgrade does. After each, all servers must work together again."""
+        self.change_values(self.values, *options)
+        for pod in reversed(self.pods):
+            assert self.containers[pod].stop() == 0
+            self.start(pod)
+            self.wait_until_healthy(pod)
+            wait_until(lambda: all(re.search("(group|lossless)_in_sync:1", self.status(other)) for other in self.pods), 60, "all to be in sync")
+
+    def status(self, pod):
+        return self.cli(pod, *(("info", "group") if self.values["mode"] == "group" else ("cluster", "info")))
+
+    def pods_that_accept(self, password):
+        command = ("env", f"REDISCLI_AUTH={password}", "sh", "-c", "redis-cli $CLI_TLS_OPTIONS ping")
+        return [pod for pod in self.pods if self.containers[pod].execute(*command).stdout.strip() == "PONG"]
+
+    def switch_applications(self):
+        """Every server must accept the old and the new password at this point."""
+        for password in {self.password, *self.secrets[NAME].values()}:
+            assert self.pods_that_accept(password) == list(self.pods)
+
+    def change_password(self, heading):
+        [preparation] = blocks_of("Change the password", "sh")
+        before, after = blocks_of(heading, "sh")
+        self.run_script(f"{preparation}{before}kubectl switch-applications\n{after}", release="cache", secret=NAME)
+        assert self.pods_that_accept(self.password) == []
+        self.password = self.secrets[NAME]["password"]
+        assert self.pods_that_accept(self.password) == list(self.pods)
+
     def start_restore_pod(self, pod):
         claims = {f"data-{name}": self.dir / f"data-{name}" for name in self.pods} | {f"{NAME}-backups": self.dir / f"backups-{NAME}-backup"}
         directories = {volume["name"]: claims[volume["persistentVolumeClaim"]["claimName"]] for volume in pod["volumes"]}
@@ -79,17 +118,20 @@ class OperatedRelease(Release):
 
     def follow(self, headings, **variables):
         """Runs the commands of those sections in one shell, with these variables in place of the page's examples."""
+        self.run_script("".join(block for heading in headings for block in blocks_of(heading, "sh")), **variables)
+
+    def run_script(self, commands, **variables):
         variables |= {"name": NAME, "pods": len(self.pods)}
-        commands = "".join(block for heading in headings for block in blocks_of(heading, "sh"))
         script = "".join(f"{name}={value}\n" for name, value in variables.items()) + re.sub(r"^name=slotwise .*", "", commands, flags=re.M)
-        script = f'kubectl() {{ {shlex.join([sys.executable, "-S", "-c", KUBECTL])} "$@"; }}\n{script}'
+        script = f'kubectl() {{ {shlex.join([sys.executable, "-S", "-c", KUBECTL])} "$@"; }}\nhelm() {{ kubectl "$@"; }}\n{script}'
+        (self.dir / "kubectl.sock").unlink(missing_ok=True)
         [manifest] = blocks_of("Prepare the restore", "yaml")
         (self.dir / "restore-pod.yaml").write_text(manifest)
         log = self.dir / "shell.log"
         with socket.socket(socket.AF_UNIX) as listener, log.open("w") as output:
             listener.bind(str(self.dir / "kubectl.sock"))
             listener.listen()
-            shell = subprocess.Popen(["timeout", "180", "sh", "-euc", script], cwd=self.dir, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
+            shell = subprocess.Popen(["timeout", "500", "sh", "-euc", script], cwd=self.dir, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
                                      start_new_session=True)
             try:
                 while shell.poll() is None:
@@ -151,7 +193,6 @@ def test_a_lost_volume_fails_the_test_until_it_is_replaced(image, scratch, lossl
         release.write_keys("kept")
         old_id = release.cli(pod, "cluster", "myid")
         release.containers[pod].stop("KILL")
-        release.containers[f"{pod}/meet"].stop("KILL")
         shutil.rmtree(scratch / f"data-{pod}")
         release.start(pod)
         release.wait_until_healthy(pod)
@@ -164,3 +205,26 @@ def test_a_lost_volume_fails_the_test_until_it_is_replaced(image, scratch, lossl
         release.check_pairs()
         assert release.values_seen_from(pod) == {"kept"}
         assert [other for other in release.pods if old_id in release.cli(other, "cluster", "nodes")] == []
+
+
+@pytest.mark.parametrize("mode", ["group", "cluster"])
+def test_the_password_changes_while_the_servers_keep_working_together(image, scratch, mode):
+    with OperatedRelease(image, scratch, {"mode": mode, "directives": TIMING, "group": {"proxy": {"enabled": False}}}) as release:
+        release.install()
+        release.wait_until_the_test_passes()
+        release.write_keys("kept")
+        release.change_password("In a group or a cluster")
+        release.wait_until_the_test_passes()
+        assert release.values_seen_from(f"{NAME}-0") == {"kept"}
+
+
+def test_the_password_of_a_single_server_changes_twice_without_a_restart(image, scratch):
+    pod = f"{NAME}-0"
+    with OperatedRelease(image, scratch, {"tls": SECURE["tls"]}) as release:
+        release.install()
+        for _ in range(2):
+            release.change_password("On a single server")
+        assert release.containers[pod].stop() == 0
+        release.start(pod)
+        release.wait_until_healthy(pod)
+        assert release.pods_that_accept(release.password) == [pod]

@@ -5,10 +5,11 @@ import re
 import subprocess
 import tomllib
 
+import programs
 import pytest
 import yaml
 from example_kit import DEPLOY, kustomize, pod_of, selects, template_of
-from helm_kit import CHART, EVERYTHING, MODES, blocks_of, error_of, hook_of, objects_in, only, output_of, program, render, run, template
+from helm_kit import CHART, EVERYTHING, MODES, NAME, blocks_of, error_of, hook_of, objects_in, only, output_of, program, render, run, template
 from manual_kit import FENCE
 from support import ROOT
 
@@ -54,7 +55,11 @@ def test_the_values_in_the_manual_give_what_it_says():
     assert setting(objects, "shards") == "4"
     assert f"of {setting(objects, 'maxmemory').removesuffix('mb')} MB" in (ROOT / "docs/install.md").read_text()
     [configuration] = blocks_of("Configuration", "yaml")
-    assert "--include /etc/users/users.conf" in arguments_of(render(yaml.safe_load(configuration)))
+    assert "--include /etc/private/private.conf" in arguments_of(render(yaml.safe_load(configuration)))
+    [users] = blocks_of("ACL users", "yaml")
+    assert len(pod_of(only(render(yaml.safe_load(users)), "StatefulSet"))["initContainers"]) == 1
+    [policy] = blocks_of("NetworkPolicy", "yaml")
+    assert len(only(render(yaml.safe_load(policy)), "NetworkPolicy")["spec"]["ingress"]) == 2
 
     rows = re.findall(r"^\| `(\S+)` \| `(\S+)` \| (\d+) \| `(\d+mb)` \|$", (ROOT / "docs/reference/helm.md").read_text(), re.M)
     assert rows
@@ -70,11 +75,12 @@ def test_the_manifests_are_generated_from_the_chart(scratch):
     committed = {path.relative_to(DEPLOY / "kubernetes"): path.read_text() for path in DEPLOY.glob("kubernetes/**/*.yaml")
                  if path.name not in ("kustomization.yaml", "servers.yaml", "sentinels.yaml")}
     assert generated == committed, "run tools/manifests.sh"
+    assert (CHART / "files/slotwise-rules.yml").read_text() == (DEPLOY / "prometheus/slotwise-rules.yml").read_text(), "run tools/manifests.sh"
 
 
 def test_the_lossless_example_has_the_settings_of_the_chart():
     values = yaml.safe_load((DEPLOY / "helm/kustomize-values.yaml").read_text())
-    objects = render(values | {"mode": "cluster", "cluster": {}}, release="slotwise")
+    objects = render(values | {"mode": "cluster", "cluster": {}}, "--kube-version", "1.25.0", release="slotwise")
     assert pod_of(only(kustomize("cluster-lossless"), "StatefulSet")) == pod_of(only(objects, "StatefulSet"))
 
 
@@ -146,6 +152,22 @@ def test_numbers_can_be_set_on_the_command_line():
     ({"directives": ["MaxMemory 1gb"]}, "Set the value maxmemory instead"),
     ({"directives": ["port 7000"]}, "the chart relies on"),
     ({"mode": "group", "storage": {"enabled": False}}, "needs storage.enabled"),
+    ({"mode": "group", "storage": {"existingClaim": "mine"}}, "needs mode single"),
+    ({"mode": "cluster", "service": {"type": "LoadBalancer"}}, "service.type needs"),
+    ({"mode": "group", "group": {"proxy": {"enabled": False}}, "service": {"type": "NodePort"}}, "service.type needs"),
+    ({"service": {"loadBalancerSourceRanges": ["192.0.2.0/24"]}}, "needs service.type=LoadBalancer"),
+    ({"readOnlyService": {"enabled": True}}, "readOnlyService needs mode group"),
+    ({"monitoring": {"prometheusRule": {"enabled": True}}}, "needs monitoring.serviceMonitor.enabled"),
+    ({"mode": "cluster", "image": {"tag": "0.6.0"}}, "needs Slotwise 0.7.0"),
+    ({"extraEnv": [{"name": "SLOTWISE_PASSWORD", "value": ""}]}, "extraEnv cannot set"),
+    ({"livenessProbe": {"periodSeconds": 0}}, "/livenessProbe/periodSeconds"),
+    ({"auth": {"users": [{"name": "default", "rules": "+get"}]}}, "cannot define the user default"),
+    ({"auth": {"users": [{"name": "app", "rules": "+get"}] * 2}}, "twice"),
+    ({"auth": {"users": [{"name": "app", "rules": "+get >secret"}]}}, "Put the password into a Secret"),
+    ({"auth": {"users": [{"name": "app", "rules": "nopass +get"}]}}, "Put the password into a Secret"),
+    ({"auth": {"users": [{"name": "app", "rules": "+get\nport 1"}]}}, "/auth/users/0/rules"),
+    ({"auth": {"enabled": False, "users": [{"name": "app", "rules": "+get"}]}}, "needs an existingSecret"),
+    ({"auth": {"users": [{"name": "app", "rules": "+get"}]}, "directives": ["aclfile /data/users.acl"]}, "both auth.users and an aclfile"),
     ({"podLabels": {"app": "mine"}}, "podLabels cannot set"),
     ({"fullnameOverride": "a" * 46}, "at most 45"),
     ({"fullnameOverride": "1st"}, "must start with a letter"),
@@ -210,7 +232,7 @@ def test_every_pod_gets_the_scheduling_values_and_the_pull_secrets(mode):
 
 def test_the_cluster_is_formed_by_an_ordinary_job():
     """With --wait, a post-install hook would wait for the pods to be ready, while the pods wait for the hook."""
-    objects = render({"mode": "cluster"})
+    objects = render({"mode": "cluster", "auth": {"existingSecret": "credentials"}})
     assert {hook_of(one) for one in objects} == {None, "test", "pre-upgrade,pre-rollback"}
     [job] = [one for one in objects if one["kind"] == "Job" and not hook_of(one)]
     assert "--cluster create" in pod_of(job)["containers"][0]["command"][-1]
@@ -224,6 +246,78 @@ def test_the_pods_restart_when_their_configuration_changes_but_not_when_a_cluste
     assert pod_template("StatefulSet", mode="cluster", directives=["hz 20"]) != cluster
     assert pod_template("StatefulSet", mode="cluster", cluster={"nodes": 8}) == cluster
     assert pod_template("Deployment", mode="group", group={"members": 5}) != pod_template("Deployment", mode="group")
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_rendering_demands_a_password_but_generates_none(mode):
+    objects = render({"mode": mode, "auth": {"optional": True}})
+    assert objects == render({"mode": mode, "auth": {"optional": True}})
+    assert "Secret" not in {one["kind"] for one in objects}
+    variables = {variable["name"]: variable for variable in pod_of(only(objects, "StatefulSet"))["containers"][0]["env"]}
+    assert variables["SLOTWISE_PASSWORD"]["valueFrom"]["secretKeyRef"] == {"name": NAME, "key": "password", "optional": False}
+
+
+@pytest.mark.parametrize("mode, pause", [("group", 30), ("cluster", 10)])
+def test_the_pods_pause_by_themselves_where_kubernetes_would_not(mode, pause):
+    for version in ("1.25.0", "1.33.4-eks-1"):
+        pod = pod_of(only(render({"mode": mode}, "--kube-version", version), "StatefulSet"))
+        assert pod["containers"][0]["lifecycle"] == {"preStop": {"exec": {"command": ["sleep", str(pause)]}}}
+        assert pod["terminationGracePeriodSeconds"] == 120 + pause
+    servers = only(render({"mode": mode}, "--kube-version", "1.34.0-gke.1"), "StatefulSet")
+    assert servers["spec"]["minReadySeconds"] == pause and "lifecycle" not in pod_of(servers)["containers"][0]
+
+
+def test_the_servers_get_extra_containers_variables_and_probe_settings():
+    sidecar = {"name": "sidecar", "image": "sidecar"}
+    preparation = {"name": "prepare", "image": "prepare"}
+    variable = {"name": "TZ", "value": "UTC"}
+    pod = pod_of(only(render({
+        "extraContainers": [sidecar], "extraInitContainers": [preparation], "extraEnv": [variable],
+        "startupProbe": {"failureThreshold": 1000000}, "livenessProbe": {"timeoutSeconds": 5},
+    }), "StatefulSet"))
+    server, *others = pod["containers"]
+    assert (others, pod["initContainers"], server["env"][-1]) == ([sidecar], [preparation], variable)
+    assert server["startupProbe"] == {"httpGet": {"path": "/ready", "port": "metrics"}, "periodSeconds": 1, "failureThreshold": 1000000}
+    assert (server["livenessProbe"]["timeoutSeconds"], server["livenessProbe"]["failureThreshold"]) == (5, 6)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_network_policies_admit_only_what_each_pod_needs(mode):
+    def open_ports(source_labels, target):
+        [policy] = [one["spec"] for one in objects if one["kind"] == "NetworkPolicy" and selects(one["spec"]["podSelector"]["matchLabels"], target)]
+        assert all(rule["from"] for rule in policy["ingress"]), "a rule without sources admits everyone"
+        return {port["port"] for rule in policy["ingress"] for port in rule["ports"]
+                if any(source["podSelector"]["matchLabels"].items() <= source_labels.items() for source in rule["from"])}
+
+    def labels_of(workload):
+        return template_of(workload)["metadata"]["labels"]
+
+    values = {"mode": mode, "networkPolicy": {"enabled": True}, "backup": {"enabled": True}, "readOnlyService": {"enabled": mode == "group"}}
+    objects = render(values)
+    servers = only(objects, "StatefulSet")
+    client_ports = {6379, 26379} if mode == "group" else {6379}
+    for labels in ({f"{NAME}-client": "true"}, labels_of(only(objects, "CronJob")), labels_of(only(objects, "Pod"))):
+        assert open_ports(labels, servers) == client_ports
+    assert open_ports(labels_of(servers), servers) == client_ports | (set() if mode == "single" else {16379})
+    assert open_ports(labels_of(only(render(values, release="other"), "StatefulSet")), servers) == set()
+    if mode == "group":
+        proxies = only(objects, "Deployment")
+        assert open_ports(labels_of(proxies), servers) >= {6379, 9121}
+        assert open_ports({f"{NAME}-client": "true"}, proxies) == {6379, 6380}
+        assert open_ports({}, proxies) == set()
+
+
+def test_the_alerting_rules_are_the_shipped_ones_for_this_release_only(scratch):
+    objects = render(EVERYTHING)
+    rules = only(objects, "PrometheusRule")["spec"]
+    [group] = rules["groups"]
+    [shipped] = yaml.safe_load((DEPLOY / "prometheus/slotwise-rules.yml").read_text())["groups"]
+    assert [rule | {"expr": ""} for rule in group["rules"]] == [rule | {"expr": ""} for rule in shipped["rules"]]
+    for rule in group["rules"]:
+        assert f'job="{NAME}",namespace="shop"' in rule["expr"] and "job=~" not in rule["expr"], rule["alert"]
+    assert only(objects, "Service")["metadata"]["labels"][only(objects, "ServiceMonitor")["spec"]["jobLabel"]] == NAME
+    (scratch / "rules.yml").write_text(yaml.safe_dump(rules))
+    subprocess.run([programs.monitor("promtool"), "check", "rules", scratch / "rules.yml"], check=True, timeout=60)
 
 
 def test_the_chart_can_be_a_dependency(scratch):
