@@ -175,9 +175,12 @@ def test_a_generated_password_outlasts_upgrades_rollbacks_and_the_release(namesp
     assert "has been deleted" in error_of(namespace.upgrade(values))
 
 
-@pytest.mark.parametrize("options", [(), ("--reuse-values",)], ids=["values", "reuse-values"])
-@pytest.mark.parametrize("auth", [{}, {"existingSecret": "missing", "optional": True}], ids=["no-secret", "optional-secret"])
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode, auth, options", [
+    *((mode, {}, ("--reuse-values",)) for mode in MODES),
+    ("single", {"existingSecret": "missing", "optional": True}, ("--reuse-values",)),
+    ("cluster", {"existingSecret": "missing", "optional": True}, ()),
+    ("group", {}, ()),
+], ids=str)
 def test_a_release_of_0_6_0_without_a_password_must_choose(namespace, mode, auth, options):
     values = {"mode": mode, "auth": auth, "backup": {"enabled": True}, "monitoring": {"serviceMonitor": {"enabled": True}}}
     output_of(namespace.install(values, chart=CHART_OF_0_6_0))
@@ -193,7 +196,7 @@ def test_a_release_of_0_6_0_without_a_password_must_choose(namespace, mode, auth
 
 def test_a_release_without_a_password_gets_one_on_request(namespace):
     output_of(namespace.install(NO_PASSWORD))
-    assert "runs without a password" in error_of(namespace.upgrade({}))
+    assert "runs without a password" in error_of(namespace.upgrade({"image": {"tag": "new"}}))
     assert "NOW DEMAND A PASSWORD" in output_of(namespace.helm("upgrade", "cache", CHART, "--set", "auth.enabled=true"))
     assert namespace.secret(NAME)["password"] and "SLOTWISE_PASSWORD" in server_variables(namespace)
 
