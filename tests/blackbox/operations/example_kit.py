@@ -53,6 +53,11 @@ def selects(selector, workload):
     return selector.items() <= template_of(workload).get("metadata", {}).get("labels", {}).items()
 
 
+def expand(text, variables):
+    """Replaces $(NAME) and $$, as Kubernetes does in a container's command, arguments and variables."""
+    return re.sub(r"\$\$|\$\((\w+)\)", lambda found: variables.get(found[1], found[0]) if found[1] else "$", text)
+
+
 class Example(ExitStack):
     """Containers with volumes, on one network with name resolution. A `password` of None is not set at all."""
 
@@ -232,7 +237,7 @@ class Kubernetes(Example):
         env = {}
         for variable in container.get("env", ()):
             if "value" in variable:
-                env[variable["name"]] = variable["value"]
+                env[variable["name"]] = expand(variable["value"], env)
             elif field := variable["valueFrom"].get("fieldRef"):
                 env[variable["name"]] = fields[field["fieldPath"]]
             else:
@@ -254,12 +259,10 @@ class Kubernetes(Example):
 
     def run_in(self, name, pod, container):
         env = self.environment(name, container)
-
-        def expand(key):
-            return [re.sub(r"\$\$|\$\((\w+)\)", lambda found: env.get(found[1], found[0]) if found[1] else "$", word) for word in container.get(key, ())]
-
+        arguments = [expand(word, env) for word in container.get("args", ())]
+        command = [expand(word, env) for word in container.get("command", ())]
         volumes = {mount["mountPath"]: self.directory_of(name, pod, mount["name"]) for mount in container.get("volumeMounts", ())}
-        return self.run(name, volumes, expand("args"), env, entrypoint=expand("command"), uid=pod["securityContext"]["runAsUser"])
+        return self.run(name, volumes, arguments, env, entrypoint=command, uid=pod["securityContext"]["runAsUser"])
 
     def start(self, name):
         pod = self.pods[name]
