@@ -195,9 +195,9 @@ def test_a_lost_volume_fails_the_test_until_it_is_replaced(image, scratch, lossl
         release.containers[pod].stop("KILL")
         shutil.rmtree(scratch / f"data-{pod}")
         release.start(pod)
-        release.wait_until_healthy(pod)
-        symptom = "expected cluster_lossless_single_copy_groups:0" if lossless else "is a primary without a replica"
-        wait_until(lambda: symptom in release.helm_test()[1], 60, "helm test to report the single copy")
+        release.wait_for(pod, lambda: release.cli(pod, "ping") == "PONG")
+        assert " 503 " in release.containers[pod].http(release.addresses[pod], "/ready")
+        assert "cluster_known_nodes:1" in release.cli(pod, "cluster", "info").split()
         assert release.helm_test()[0] == 1
 
         release.follow(["Shell functions for a cluster", "Replace a lost volume"], lost=lost)

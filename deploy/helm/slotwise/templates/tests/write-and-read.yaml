@@ -60,7 +60,7 @@ spec:
               expect cluster_lossless_in_sync:1 -h "$host" cluster info
               expect cluster_lossless_single_copy_groups:0 -h "$host" cluster info
               {{- end }}
-              # A pod that has lost its volume comes back as an empty primary, and leaves its partner without a replica.
+              # A pod that has lost its volume comes back outside the cluster, and leaves its partner without a replica.
               if [ "$(cli -h "$host" info replication | grep -cE '^(role:master|connected_slaves:0)')" = 2 ]; then
                   echo "FAILED: $host is a primary without a replica. See 'Replace a lost volume' in docs/reference/helm.md."
                   exit 1
