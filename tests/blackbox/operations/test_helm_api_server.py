@@ -250,12 +250,12 @@ def test_only_a_cluster_of_0_6_0_without_tls_needs_a_step_to_keep_its_password(n
 
 
 def test_an_upgrade_keeps_an_existing_claim(namespace):
-    output_of(namespace.install({"storage": {"existingClaim": "mine"}}))
+    output_of(namespace.install(NO_PASSWORD | {"storage": {"existingClaim": "mine"}}))
     check_release(namespace)
-    assert "Enlarge the volumes" in error_of(namespace.upgrade({"image": {"tag": "new"}}))
+    assert "Enlarge the volumes" in error_of(namespace.upgrade(NO_PASSWORD | {"image": {"tag": "new"}}))
     for storage in ({"existingClaim": "other"}, {"enabled": False}):
-        assert "would take the claim mine" in error_of(namespace.upgrade({"storage": storage}))
-    output_of(namespace.upgrade({"storage": {"existingClaim": "mine"}, "image": {"tag": "new"}}))
+        assert "would take the claim mine" in error_of(namespace.upgrade(NO_PASSWORD | {"storage": storage}))
+    output_of(namespace.upgrade(NO_PASSWORD | {"storage": {"existingClaim": "mine"}, "image": {"tag": "new"}}))
 
 
 @pytest.mark.parametrize("mode, exposed", [("single", {NAME}), ("group", {f"{NAME}-primary", f"{NAME}-replicas"})])
