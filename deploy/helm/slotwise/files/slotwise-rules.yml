@@ -137,7 +137,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach all members of its group"
-          description: "Failovers need most of them. INFO group names them. Start each, or an empty server under its name."
+          description: "Failovers need most of them. INFO group names them. Start each with its files. Only if those are lost, start an empty server under its name."
 
       - alert: SlotwiseGroupSingleCopy
         expr: slotwise_group_members_in_sync{job=~".*slotwise.*"} < 2 and slotwise_group_is_primary == 1
@@ -154,6 +154,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not in sync with its group"
           description: "It cannot take over. Check INFO replication and its log."
+
+      # The members differ on purpose during a rolling change, which takes a while.
+      - alert: SlotwiseGroupMembersDiffer
+        expr: max by (job, setting) (slotwise_group_difference{job=~".*slotwise.*"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The members of {{ $labels.job }} differ in {{ $labels.setting }}"
+          description: "A failover would change the group's behavior. INFO group names the members. See 'Members differ' in the runbook."
 
       - alert: SlotwiseLosslessNotOn
         expr: slotwise_lossless_starting{job=~".*slotwise.*"} == 1
@@ -195,7 +204,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach all keepers"
-          description: "Failovers need a majority of them. Start the missing nodes, or remove them with CLUSTER FORGET."
+          description: "Failovers need a majority of them. Start the missing nodes. If their files are lost for good, remove them with CLUSTER FORGET."
 
       - alert: SlotwiseLosslessNoMajority
         expr: slotwise_lossless_keepers_reachable{job=~".*slotwise.*"} * 2 <= slotwise_lossless_keepers
