@@ -26,6 +26,7 @@
 //! - `render/`: what CLUSTER's subcommands show, from what the node knows (specification, 8.2 to 8.7)
 //! - `standalone/`: the values of a standalone group, which is a primary and its replicas that fail over by themselves without cluster mode
 //! - `state/`: one node's part in the cluster, as a state machine
+//! - `users/`: the users and roles that the members of a standalone group share
 
 mod action;
 pub mod address;
@@ -46,6 +47,7 @@ pub mod slot_map;
 pub mod slots;
 pub mod standalone;
 pub mod state;
+pub mod users;
 
 #[cfg(test)]
 mod simulation;

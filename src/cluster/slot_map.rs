@@ -91,6 +91,8 @@ pub struct MapFacts {
     pub is_exiting: bool,
     /// This replica may be about to replace its primary, which would then redirect clients back to it.
     pub awaits_promotion: bool,
+    /// This member of a standalone group has restarted, and its users may be out of date.
+    pub lacks_users: bool,
     /// The held slots whose readers wait too, because the membership record may already have another owner.
     pub frozen: SlotSet,
     /// The reply for this node's slots, while lossless failover keeps it from serving them.

@@ -20,6 +20,7 @@ use super::config_files::{current_text, rewritten_config};
 use super::context::Context;
 use super::core::Control;
 use super::descriptors::Budget;
+use super::group_users::Files;
 use super::listen::Hosts;
 use super::tls::Renewed;
 use super::tls::load_tls;
@@ -263,13 +264,13 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
 }
 
 /// CONFIG REWRITE.
-pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: bool) {
+pub(super) fn rewrite_config(cx: &Context, admin: &mut Admin, asker: Asker, all: bool) {
     let sources = admin.sources();
     let saved_role = admin.saved_role();
     let server = cx.server.clone();
     let config = cx.config.clone();
     let users = cx.users.clone();
-    admin.save(cx, asker, move || {
+    let rewrite = move || -> Result<(), Vec<u8>> {
         let file = sources.file.as_ref();
         let file = file.ok_or("ERR The server is running without a config file")?;
         let failed = |error: &dyn std::fmt::Display| {
@@ -300,6 +301,19 @@ pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: boo
             status.log.rewrites.want(status.saves.under_way().is_some());
         }
         Ok(())
+    };
+    if !cx.config.is_group() || cx.config.aclfile.is_some() {
+        return admin.save(cx, asker, rewrite);
+    }
+    // The file has the users, and a member of a group keeps track of which of their changes are saved.
+    let users = cx.users.clone();
+    let job = move || rewrite().map(|()| Files::of(&users));
+    let (core, ticket) = asker;
+    admin.offload(cx, job, move |control, outcome| match outcome {
+        Ok(files) => control.note_saved_users(files, move |control| {
+            control.cx.answer(core, ticket, CoreAnswer::Done)
+        }),
+        Err(text) => control.cx.answer(core, ticket, CoreAnswer::Failed(text)),
     });
 }
 

@@ -292,6 +292,11 @@ impl Context {
         }
     }
 
+    /// Whether a core has yet to answer the broadcast with this number.
+    pub(super) fn is_asking(&self, round: u64) -> bool {
+        self.rounds.contains_key(&round)
+    }
+
     /// Counts a core's answer to a broadcast. After the last one, answers the asker and returns true.
     pub(super) fn count_answer(&mut self, round: u64) -> bool {
         let Some(of) = self.rounds.get_mut(&round) else {

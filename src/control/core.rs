@@ -31,6 +31,7 @@ use super::config::{relocate_aof, rewrite_config};
 use super::config_files::ConfigSources;
 use super::context::Context;
 use super::context::PAUSE_SPREAD;
+use super::group_users::GroupUsers;
 use super::heartbeat::Heartbeat;
 use super::listen::Acceptor;
 use super::listen::Listener;
@@ -92,6 +93,8 @@ pub struct Control {
     pub(super) replication: Replication,
     /// The cluster bus, in cluster mode and in a group.
     pub(super) bus: Option<Box<Bus>>,
+    /// Only in a standalone group.
+    pub(super) group_users: Option<Box<GroupUsers>>,
     shutdown: Shutdown,
     heartbeat: Heartbeat,
     memory_limit: MemoryLimit,
@@ -122,12 +125,16 @@ impl Control {
         );
         cx.start_handshakes();
         let mut replication = Replication::new(&cx);
-        let bus = parts
+        let mut bus = parts
             .cluster
             .map(|boot| Box::new(Bus::new(&mut cx, &mut replication, boot)));
         let mut acceptor = Acceptor::default();
-        for listener in parts.listeners {
-            acceptor.accept_from(&mut cx, listener);
+        acceptor.hold(parts.listeners);
+        let group_users = (bus.as_mut().filter(|_| cx.config.is_group()))
+            .map(|bus| Box::new(GroupUsers::new(&cx, bus)));
+        // A member of a group first tries to learn the current users.
+        if group_users.is_none() {
+            acceptor.begin_accepting(&mut cx);
         }
         Control {
             balance: Balance::new(parts.shared_cpus, cx.links.shards(), cx.config.move_clients),
@@ -136,6 +143,7 @@ impl Control {
             acceptor,
             replication,
             bus,
+            group_users,
             shutdown: Shutdown::new(parts.signals),
             heartbeat: Heartbeat::default(),
             memory_limit: MemoryLimit::new(),
@@ -229,6 +237,7 @@ impl Control {
         {
             self.on_message(message);
         }
+        self.receive_group_users();
         while !self.cx.stopping
             && let Some(step) = self.admin.next_step()
         {
@@ -299,6 +308,7 @@ impl Control {
                 .cron_ns
                 .add(ns);
         }
+        self.advance_group_users(now);
         if let Some(bus) = &mut self.bus {
             bus.end_turn(&mut self.cx, &mut self.replication);
         }
@@ -472,7 +482,7 @@ impl Control {
             }
             ControlAsk::ConfigRewrite { all } => {
                 self.admin.enqueue(move |control| {
-                    rewrite_config(&control.cx, &control.admin, (from, ticket), all)
+                    rewrite_config(&control.cx, &mut control.admin, (from, ticket), all)
                 });
             }
             ControlAsk::SetPause {

@@ -30,6 +30,7 @@
 //! - `cluster/`: the cluster bus
 //! - `config_files/`: loading and saving the configuration file and the ACL file
 //! - `discovery/`: the Sentinel port of a standalone group's member
+//! - `group_users/`: the users that the members of a standalone group share
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what the Sentinel crate decides
 //! - `web/`: the HTTP server for metrics, probes and the dashboard
@@ -45,6 +46,7 @@ mod context;
 mod core;
 pub mod descriptors;
 mod discovery;
+mod group_users;
 mod heartbeat;
 mod linger;
 mod listen;

@@ -242,6 +242,20 @@ impl Acceptor {
         self.listeners.push(Some(listener));
     }
 
+    /// Takes the listeners of startup. Their connections wait in the kernel until [`Acceptor::begin_accepting`].
+    pub(super) fn hold(&mut self, listeners: Vec<Listener>) {
+        self.listeners.extend(listeners.into_iter().map(Some));
+    }
+
+    /// Accepts from the listeners of startup.
+    pub(super) fn begin_accepting(&mut self, cx: &mut Context) {
+        for (token, listener) in (0..).zip(&self.listeners) {
+            if let Some(listener) = listener {
+                cx.ring.accept(listener.fd.as_raw_fd(), token);
+            }
+        }
+    }
+
     /// Replaces the addresses listened on by those of `config` (CONFIG SET port and bind). Sockets of addresses in both
     /// stay open, and clients stay connected. If an address cannot be opened the old ones stay in use.
     pub(super) fn rebind(

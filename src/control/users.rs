@@ -52,33 +52,33 @@ pub(super) fn changed_users(
     Ok((changed, CoreAnswer::Done))
 }
 
+/// Whether a change reads a file or visits every user, which must not delay the control core.
+pub(super) fn is_slow(change: &AclChange) -> bool {
+    !matches!(change, AclChange::SetUser { .. } | AclChange::DelUser(_))
+}
+
 impl Control {
     /// Changes the users as a client asks. `from` is the client's core and ticket, `asker` its id.
     pub(super) fn change_users(&mut self, from: (u16, u64), change: AclChange, asker: u64) {
+        if self.group_users.is_some() {
+            return self.change_group_users(from, change, asker);
+        }
         let users = self.cx.users.clone();
         let config = self.cx.config.clone();
         let sources = self.admin.sources();
-        match change {
-            AclChange::SetUser { .. } | AclChange::DelUser(_) => {
-                self.commit_users(
-                    from,
-                    asker,
-                    changed_users(&users, &config, &sources, change),
-                );
-            }
-            // These changes read a file or visit every user, which must not delay the control core.
-            AclChange::SetRole { .. } | AclChange::DelRole(_) | AclChange::Load => {
-                let job = move || changed_users(&users, &config, &sources, change);
-                self.admin.offload(&self.cx, job, move |control, outcome| {
-                    control.commit_users(from, asker, outcome)
-                });
-            }
-            AclChange::Save => {
-                let save = move || {
-                    save_users(&sources, &config, &users).map_err(|error| error.as_bytes().to_vec())
-                };
-                self.admin.save(&self.cx, from, save);
-            }
+        if change == AclChange::Save {
+            let save = move || {
+                save_users(&sources, &config, &users).map_err(|error| error.as_bytes().to_vec())
+            };
+            self.admin.save(&self.cx, from, save);
+        } else if is_slow(&change) {
+            let job = move || changed_users(&users, &config, &sources, change);
+            self.admin.offload(&self.cx, job, move |control, outcome| {
+                control.commit_users(from, asker, outcome)
+            });
+        } else {
+            let outcome = changed_users(&users, &config, &sources, change);
+            self.commit_users(from, asker, outcome);
         }
     }
 
@@ -90,12 +90,8 @@ impl Control {
     ) {
         match outcome {
             Ok((users, answer)) => {
-                self.cx.users = Arc::new(users);
-                self.update_window();
-                let users = self.cx.users.clone();
-                self.cx
-                    .ask_all_then(CoreAsk::SetUsers { users, asker }, Some(from), answer);
-                self.replication.apply_users(&self.cx);
+                let round = self.put_users_in_force(users, asker);
+                self.cx.answer_after(round, from, answer);
             }
             Err(error) => {
                 let text = error.as_bytes().to_vec();
@@ -104,17 +100,22 @@ impl Control {
         }
     }
 
-    /// Takes over a changed `requirepass`. The cores get the new users before the new configuration.
+    /// Gives new users to all parts of the server. `asker` is the client that has changed them, or 0. Returns the number of the
+    /// broadcast to the cores.
+    pub(super) fn put_users_in_force(&mut self, users: Users, asker: u64) -> u64 {
+        self.cx.users = Arc::new(users);
+        self.update_window();
+        let users = self.cx.users.clone();
+        let round = self.cx.ask_all(CoreAsk::SetUsers { users, asker }, None);
+        self.replication.apply_users(&self.cx);
+        round
+    }
+
+    /// Takes over a changed `requirepass`. The cores get the new users before the new configuration. Like all directives, it does not
+    /// reach the other members of a group.
     pub(super) fn take_required_password(&mut self) {
         let users = Users::clone(&self.cx.users);
         let users = users.with_default_password(&self.cx.config.requirepass, catalog());
-        self.cx.users = Arc::new(users);
-        self.update_window();
-        let ask = CoreAsk::SetUsers {
-            users: self.cx.users.clone(),
-            asker: 0,
-        };
-        self.cx.ask_all_then(ask, None, CoreAnswer::Done);
-        self.replication.apply_users(&self.cx);
+        self.put_users_in_force(users, 0);
     }
 }

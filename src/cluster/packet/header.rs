@@ -17,6 +17,8 @@ impl MessageFlags {
     pub const FORCE_ACK: u8 = 0x02;
     /// The sender reads the messages of lossless failover. Only Slotwise sets it.
     pub const LOSSLESS: u8 = 0x20;
+    /// The sender is a member of a standalone group that exchanges its users with the others.
+    pub const SHARES_USERS: u8 = 0x10;
     /// Extensions may follow; the sender reads them.
     pub const EXTENSIONS: u8 = 0x04;
     /// The sender is a replica that is loading its files. Only Slotwise sets and reads it.

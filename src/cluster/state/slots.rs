@@ -97,6 +97,7 @@ impl Cluster {
             is_handing_off: self.jobs.is_handing_off(),
             is_exiting: self.env.is_exiting,
             awaits_promotion: self.lossless.awaits_promotion(),
+            lacks_users: self.lacks_users(),
             hidden: self
                 .jobs
                 .hidden_slots(&self.members.nodes[self.members.primary_of(self.members.myself)]),

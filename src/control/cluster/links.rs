@@ -33,6 +33,7 @@ use slotwise_shard::transaction::SharedLinks;
 
 use super::super::listen::{Listener, listen_bus_at_once};
 use super::login::Stage;
+use super::users::LinkPeer;
 use super::{Bus, bus_port};
 
 /// Marks the tokens of the bus's operations; the rest of the token is the link.
@@ -102,6 +103,8 @@ pub(super) struct Wire {
     is_awaited: bool,
     pub stage: Stage,
     pub opened_ms: i64,
+    /// Only in a standalone group.
+    pub peer: LinkPeer,
 }
 
 impl Wire {
@@ -119,6 +122,7 @@ impl Wire {
             is_awaited: false,
             stage,
             opened_ms: steady_ms(),
+            peer: LinkPeer::default(),
         }
     }
 
@@ -600,7 +604,7 @@ impl Bus {
                         );
                     } else if self.cluster.asks_for_pause(link, packet) {
                         self.begin_handover(cx, link, packet);
-                    } else {
+                    } else if !(cx.config.is_group() && self.take_users_packet(link, packet)) {
                         self.cluster.packet(now, link, packet);
                     }
                     at += length;

@@ -266,6 +266,8 @@ impl Bus {
         let verdict = match (stage, message) {
             (Stage::Greeting, Some(Message::Fields(fields))) => {
                 let greeting = Greeting::from_fields(fields)?;
+                self.wires.get_mut(&link)?.peer.has_member_login =
+                    greeting.user == cx.config.bus_user();
                 check_address(cx, socket)
                     .and_then(|()| check_user(&cx.users, &greeting.user, &greeting.password))
                     .and_then(|()| self.cluster.check_greeting(&greeting))

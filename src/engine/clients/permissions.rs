@@ -35,7 +35,9 @@ impl Clients {
             let before = connection.client.user.clone();
             let exists = connection.client.take_over(&cx.users);
             let has_changed = !Arc::ptr_eq(&before, &connection.client.user);
-            if !exists || is_revoked(&connection.client, &before, &cx.users) {
+            // The primary's stream needs no user.
+            let has_lost_user = !exists && !connection.client.primary;
+            if has_lost_user || is_revoked(&connection.client, &before, &cx.users) {
                 if connection.client.id == asker {
                     connection.client.closing = true;
                     connection.state.close_after_replies();

@@ -135,6 +135,9 @@ impl Clients {
         };
         let is_replica_of_member = facts.is_replica && cx.role.is_replica;
         let access = match &facts.outage {
+            _ if facts.lacks_users && cx.role.is_replica => {
+                Access::Refused(ErrorReply::GROUP_USERS_MISSING)
+            }
             Some(_) if cx.role.is_replica => Access::Open, // it replicates a server outside the standalone group
             Some(error) => Access::Refused(error.clone()),
             None if facts.awaits_promotion && !facts.is_down => Access::Paused,

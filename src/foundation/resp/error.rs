@@ -36,6 +36,7 @@ mod bitmap;
 mod cluster;
 mod geo;
 mod group;
+mod group_users;
 mod hash;
 mod hotkeys;
 mod hyperloglog;

@@ -16,6 +16,7 @@
 //! - `role.rs`: named permissions that several users can share
 //! - `saved.rs`: users and roles as lines that load again
 //! - `selector.rs`: a selector: commands, keys and channels that go together
+//! - `shared.rs`: single definitions, as the members of a standalone group exchange them
 //! - `users.rs`: all users and roles as of one moment
 
 mod catalog;
@@ -30,6 +31,7 @@ mod permissions;
 mod role;
 mod saved;
 mod selector;
+mod shared;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -45,5 +47,6 @@ pub use foreign::{is_foreign_command, is_path_hash_command};
 pub use log::{Context, DenialLog, LogEntry};
 pub use saved::Definition;
 pub use selector::{Need, Selector};
+pub use shared::Redefined;
 pub use user::{Asked, ChannelNeed, Denial, Reason, User};
 pub use users::{Users, has_blanks};

@@ -26,7 +26,7 @@ impl Definition {
         Definition {
             keyword: "user",
             name: user.name().to_vec(),
-            rules: user.describe_with(|text| text.extend(rules_of(user.selectors()))),
+            rules: rules_of_user(user),
         }
     }
 
@@ -78,8 +78,13 @@ impl Users {
     }
 }
 
+/// The rules of a user, as an ACL file has them.
+pub(super) fn rules_of_user(user: &User) -> Vec<u8> {
+    user.describe_with(|text| text.extend(rules_of(user.selectors())))
+}
+
 /// The rules of a root selector, followed by the other selectors in parentheses.
-fn rules_of(selectors: &[Selector]) -> Vec<u8> {
+pub(super) fn rules_of(selectors: &[Selector]) -> Vec<u8> {
     let mut text = rules_of_selector(&selectors[0], |_| false);
     for selector in &selectors[1..] {
         // A rule that ends with a parenthesis would end the selector.

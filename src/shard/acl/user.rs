@@ -16,7 +16,7 @@ use super::selector::{Need, Selector};
 use super::users::Users;
 
 /// The start of the rule that lists a user's roles.
-const ROLE_RULE: &[u8] = b"role=";
+pub(super) const ROLE_RULE: &[u8] = b"role=";
 
 /// A user as of one moment: changes make another one.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,20 +12,20 @@ use super::role::{Role, Roles};
 use super::user::User;
 
 /// The user that every client is before it says otherwise.
-const DEFAULT: &[u8] = b"default";
+pub(super) const DEFAULT: &[u8] = b"default";
 
 /// All users by name, in the order of ACL LIST. The map is persistent, so a changed copy shares all but a few nodes with the original.
 #[derive(Clone, Debug)]
 pub struct Users {
-    by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
+    pub(super) by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
     /// Every user that holds a role holds the version that is stored here.
-    roles: Roles,
+    pub(super) roles: Roles,
     /// The next user's id.
-    next_id: u64,
+    pub(super) next_id: u64,
     /// Counts the changes that have led to this set.
-    revision: u64,
+    pub(super) revision: u64,
     /// The clients that the last of them concerns.
-    last_affected: Affected,
+    pub(super) last_affected: Affected,
 }
 
 /// The clients that a change of the users concerns.
@@ -69,12 +69,12 @@ impl Users {
             last_affected: Affected::All,
         };
         users
-            .with(Self::open_default(catalog))
+            .with(Self::open_default(0, catalog))
             .with_default_password(password, catalog)
     }
 
-    fn open_default(catalog: &Catalog) -> User {
-        User::built_in(DEFAULT, 0, &["+@all", "~*", "&*", "on", "nopass"], catalog)
+    fn open_default(id: u64, catalog: &Catalog) -> User {
+        User::built_in(DEFAULT, id, &["+@all", "~*", "&*", "on", "nopass"], catalog)
     }
 
     fn with(mut self, mut user: User) -> Self {
@@ -303,7 +303,7 @@ impl Users {
             last_affected: Affected::All,
         };
         users = users
-            .with(Self::open_default(catalog))
+            .with(Self::open_default(self.default_user().id(), catalog))
             .with_default_password(password, catalog);
         for user in loaded {
             users = users.with(user);

@@ -213,7 +213,7 @@ impl Lossless {
             }
             return;
         }
-        let eligible = self.role.eligible.clone();
+        let eligible = self.eligible_replicas(replication);
         let hears_most_keepers =
             record.has_majority(|keeper| self.was_heard(keeper.node, self.timing.lease_ms));
         let inputs = Inputs {
@@ -283,6 +283,18 @@ impl Lossless {
                 _ => None,
             });
         self.propose_and_log(cx.env, described.collect());
+    }
+
+    /// The nodes that may join the in-sync set, unless all may.
+    fn eligible_replicas(&self, replication: &ReplicationStatus) -> Option<Vec<NodeId>> {
+        let outdated = &self.users.outdated_members;
+        if outdated.is_empty() {
+            return self.role.eligible.clone();
+        }
+        let connected = || replication.replicas.iter().map(|link| link.id.node);
+        let mut eligible = (self.role.eligible.clone()).unwrap_or_else(|| connected().collect());
+        eligible.retain(|node| !outdated.contains(node));
+        Some(eligible)
     }
 
     fn propose_and_log(&mut self, env: &mut Env, changes: Vec<(Change, String)>) {
@@ -357,6 +369,7 @@ impl Lossless {
         self.record()?
             .group_of(&self.identity().member)
             .filter(|_| !env.observed.is_loading && !env.observed.has_diverged)
+            .filter(|_| !self.users.is_catching_up)
     }
 
     /// Proposes this node as the primary of its group, if it is in sync.

@@ -14,6 +14,7 @@
 //! - `switch.rs`: turning the mode on and off
 //! - `topology.rs`: applying a record to the node table
 //! - `transport.rs`: sending and dispatching messages
+//! - `users.rs`: what depends on the shared users of a standalone group
 
 mod commands;
 mod comparison;
@@ -28,6 +29,7 @@ mod split;
 mod switch;
 mod topology;
 mod transport;
+mod users;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -82,6 +84,7 @@ pub struct Lossless {
     handover: handover::Handover,
     switch: switch::Switch,
     commands: commands::Commands,
+    users: users::Users,
 }
 
 /// The clock of timeouts. It counts only time in which this node ran, so that after a pause it does not suspect healthy nodes.
