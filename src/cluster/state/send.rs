@@ -23,6 +23,9 @@ impl Cluster {
             message.0 |= MessageFlags::PAUSED;
         }
         message.0 |= MessageFlags::LOSSLESS;
+        if self.env.is_standalone() {
+            message.0 |= MessageFlags::SHARES_USERS;
+        }
         let mut flags = me.flags & NodeFlags::ON_THE_WIRE;
         if self.env.is_exiting {
             flags |= NodeFlags::NO_FAILOVER;

@@ -25,6 +25,7 @@
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: cuts a node that cannot serve off from the bus
 //! - `standalone.rs`: the driver of a standalone group
+//! - `users.rs`: the links on which its members exchange their users
 
 mod asks;
 mod cached;
@@ -47,6 +48,7 @@ mod rebalance;
 mod setslot;
 mod silence;
 mod standalone;
+mod users;
 mod writer;
 
 use std::collections::HashMap;
@@ -87,6 +89,7 @@ pub use raft_file::{FinalState, withdraw_proof};
 use setslot::Unacknowledged;
 pub(super) use setslot::is_setslot;
 use silence::Silence;
+pub(super) use users::Arrival;
 use writer::FileWriter;
 
 /// Turns of the state machine in one turn of the core at most: an action may fail at once, which the machine has to handle.
@@ -242,6 +245,7 @@ pub(crate) struct Bus {
     saves: Saves,
     wires: HashMap<LinkId, Wire>,
     logins: login::Logins,
+    users: users::Driver,
     pending: PendingOperations,
     /// Sockets on which the bus listens, by the index in their tokens.
     listeners: Vec<Option<Listener>>,
@@ -339,6 +343,7 @@ impl Bus {
             saves: Saves::new(writer),
             wires: HashMap::new(),
             logins: login::Logins::default(),
+            users: users::Driver::default(),
             pending: PendingOperations::default(),
             listeners: Vec::new(),
             port,

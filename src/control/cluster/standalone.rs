@@ -126,7 +126,9 @@ impl Bus {
         let view = Arc::new(view.expect("a member has a group"));
         cx.server.group.publish(view.clone());
         self.publish_lease(cx);
-        driver.discovery.update(view, &cx.config, &cx.users);
+        if self.users.admits_clients {
+            driver.discovery.update(view, &cx.config, &cx.users);
+        }
     }
 
     /// Publishes a change of the in-sync set without waiting for the next tick. Operators stop a member when INFO says that the
