@@ -189,3 +189,15 @@ def test_a_cluster_is_upgraded_one_node_at_a_time(servers, previous_release, is_
             configure([node], BUS_PROTECTION, "yes")
             load.wait_for_progress()
             settle()
+
+
+def test_a_group_keeps_the_users_that_are_changed_during_its_upgrade(servers, previous_release):
+    group = formed([start_with(member, previous_release) for member in members(servers, *AOF)])
+    names = []
+    for member in reversed(group):
+        upgrade(member)
+        formed(group)
+        names.append(f"user-{len(names)}")
+        assert [ask(one, "ACL", "SETUSER", names[-1], "on", ">secret") for one in group] == [b"OK"] * 3
+    for member in group:
+        assert ask(member, "ACL", "USERS") == [b"default", *map(str.encode, names)]
