@@ -23,6 +23,9 @@ pub const EVENTS: &[(&str, &str)] = &[
     ("first starts with data", "has data before the group"),
     ("members that return empty", "has lost all its files"),
     ("accepted SENTINEL FAILOVERs", "accepts SENTINEL FAILOVER"),
+    ("acknowledged changes of users", "has changed the user"),
+    ("changes of users without an outcome", "may have changed the user"),
+    ("checks of users after a failover", "has taken over with the user"),
     ("lossless promotions", "Promoted to primary"),
     ("full syncs", "Full resync from master"),
     ("partial syncs", "Successful partial resynchronization"),
@@ -161,7 +164,7 @@ pub async fn agreed(world: &World) -> Result<Vec<Node>> {
 }
 
 /// The hosts that INFO group lists as in sync.
-fn in_sync(info: &Reply) -> Vec<usize> {
+pub fn in_sync(info: &Reply) -> Vec<usize> {
     let members = info.text().lines().filter(|it| it.contains("in_sync=1"));
     let mut hosts: Vec<_> = members
         .filter_map(|it| host_at(it.split(['=', ',']).nth(1)?))

@@ -88,6 +88,8 @@ pub struct Machine {
     pub unwritten_until: Cell<kernel::Time>,
     /// That of the last process, unless a signal has ended it.
     pub exit_code: Cell<Option<i32>>,
+    /// How many processes have ended.
+    pub exits: Cell<u64>,
     pub bus_port: Cell<u16>,
     /// An idle connection for administrative commands.
     pub connection: Cell<Option<Connection>>,
@@ -203,6 +205,7 @@ impl Machine {
         let status = self.process.borrow_mut().as_mut()?.try_wait().unwrap()?;
         self.process.take();
         self.exit_code.set(status.code());
+        self.exits.update(|exits| exits + 1);
         with(|kernel| kernel.end_process(self.host));
         Some(status)
     }

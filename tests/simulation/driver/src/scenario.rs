@@ -12,6 +12,7 @@ use crate::faults::{self, Fault};
 use crate::health::{self, Node};
 use crate::machine::Machine;
 use crate::setup::Mode;
+use crate::users::Administrator;
 use crate::workload::{Client, KINDS, Kind, Role, TAGS};
 use crate::world::{Result, World, note};
 use crate::{coverage, founding, group, operator, verbs, waits};
@@ -89,6 +90,7 @@ async fn round(
     world.after_procedure.take();
     let (pending, is_done) = (Cell::new(faults.len()), Cell::new(false));
     let mut takeovers = Vec::new();
+    let mut administrator = Administrator::new(world);
     let mut tasks: Vec<Task> = Vec::new();
     for &fault in &faults {
         let (pending, seed) = (&pending, random.bits());
@@ -116,6 +118,9 @@ async fn round(
             .iter_mut()
             .map(|it| Box::pin(it.run(&is_done)) as Task),
     );
+    if world.setup.is_group {
+        tasks.push(Box::pin(administrator.run(&is_done)));
+    }
     join(tasks).await;
 
     let moves_keys = Cell::new(faults.iter().any(|it| it.moves_keys()));
@@ -145,6 +150,9 @@ async fn round(
     };
     let after = world.eventually(recovered).await;
     access_all_keys(world, &mut clients[0]).await;
+    if world.setup.is_group {
+        administrator.check_members().await;
+    }
 
     let has_lost_data = world.machines.iter().any(|it| it.has_lost_data.get());
     let is_planned = matches!(
