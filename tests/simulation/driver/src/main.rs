@@ -19,6 +19,7 @@ mod runbook;
 mod scenario;
 mod setup;
 mod throttling;
+mod users;
 mod verbs;
 mod waits;
 mod workload;
