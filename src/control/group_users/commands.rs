@@ -16,7 +16,7 @@ use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::control_message::AclChange;
 use slotwise_shard::mesh::message::CoreAnswer;
 
-use super::{Files, GroupUsers};
+use super::{Files, GroupUsers, INLINE_BYTES_MAX};
 use crate::admin::Admin;
 use crate::config_files::ConfigSources;
 use crate::context::Context;
@@ -97,6 +97,13 @@ impl Targets {
 
 fn is_deletion(change: &AclChange) -> bool {
     matches!(change, AclChange::DelUser(_) | AclChange::DelRole(_))
+}
+
+fn has_long_rules(change: &AclChange) -> bool {
+    let AclChange::SetUser { rules, .. } = change else {
+        return false;
+    };
+    rules.iter().map(Vec::len).sum::<usize>() > INLINE_BYTES_MAX
 }
 
 /// Computes the result of a command, and the edits for the other members.
@@ -184,7 +191,7 @@ impl Control {
         let users = cx.users.clone();
         let config = cx.config.clone();
         let targets = Targets::of(&change, &group.exchange.ledger, &users);
-        let needs_worker = is_slow(&change);
+        let needs_worker = is_slow(&change) || has_long_rules(&change);
         let job = move || prepare(&users, &config, &sources, change, targets);
         let finish = move |control: &mut Control, outcome| match outcome {
             Ok(prepared) => control.record_command(from, client_id, &standing, prepared),

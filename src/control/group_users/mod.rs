@@ -31,6 +31,8 @@ const HOLD_CLIENTS_MS: i64 = 1000;
 const TICK_MS: i64 = 50;
 /// More definitions than this are parsed on the worker.
 const INLINE_DEFINITIONS_MAX: usize = 16;
+/// So are more bytes of rules than this.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// See the module documentation.
 pub(super) struct GroupUsers {
@@ -129,13 +131,15 @@ impl Control {
             return self.await_cores(receipts);
         }
         names.extend(std::mem::take(&mut group.leftover_roles));
-        let is_quick = names.len() <= INLINE_DEFINITIONS_MAX
-            && names.iter().all(|name| name.kind == Kind::User);
         let with_rules = |name: Name| {
             let rules = group.wanted_rules(&name);
             (name, rules)
         };
         let definitions: BTreeMap<_, _> = names.into_iter().map(with_rules).collect();
+        let bytes: usize = definitions.values().flatten().map(Vec::len).sum();
+        let is_quick = definitions.len() <= INLINE_DEFINITIONS_MAX
+            && bytes <= INLINE_BYTES_MAX
+            && definitions.keys().all(|name| name.kind == Kind::User);
         // Clients may have logged in with passwords from the files that the group has since removed.
         let ends_logins = !group.exchange.ledger.has_caught_up();
         let users = cx.users.clone();
