@@ -70,7 +70,7 @@ fi
 
 linters() {
     if command -v shellcheck >/dev/null 2>&1 || [ -n "$strict" ]; then
-        step shellcheck shellcheck .ci/run tools/*.sh deploy/docker/*.sh deploy/kubernetes/*/*.sh deploy/debian/p*
+        step shellcheck shellcheck .ci/run tools/*.sh deploy/docker/*.sh deploy/kubernetes/*/*.sh deploy/debian/p* tests/kubernetes/*.sh
     else
         record shellcheck "skipped: shellcheck is not installed"
     fi
