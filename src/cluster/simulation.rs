@@ -5,7 +5,10 @@
 //! the few of an ordinary run (tools/soak.sh); a failure prints its seed. `world.rs` is the network and the
 //! machines, `checks.rs` what must hold after every event, `chaos.rs` what goes wrong. `migration.rs` adds keys and moves slots.
 //! `failover.rs` tests election delays and primaries that restart with less data. `rebalance.rs` adds load.
+//! `addresses.rs` moves machines to new addresses, which a name server learns late.
 
+#[cfg(test)]
+mod addresses;
 #[cfg(test)]
 mod chaos;
 #[cfg(test)]

@@ -22,6 +22,7 @@ const CLIENT_TLS_PORT: u16 = 7;
 /// Slotwise's own, far from the numbers of Redis and Valkey.
 const QUERY_SECRET: u16 = 0x5301;
 const HISTORY_DATE: u16 = 0x5302;
+const CLUSTER_NUMBER: u16 = 0x5303;
 
 /// One extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,8 @@ pub enum Extension<'a> {
     QuerySecret(Secret),
     /// The date in the replication ID of a replica's data. Only its primary gets it, if that is a Slotwise node.
     HistoryDate(u64),
+    /// The `cluster` number of the sender's membership record. A node in lossless mode sends it to every receiver, known or not.
+    ClusterNumber(u64),
     /// A type of another version, or one with invalid data: ignored.
     Unknown(u16),
 }
@@ -94,6 +97,7 @@ impl<'a> Extension<'a> {
                 Extension::QuerySecret(Secret(array_at(data, 0)))
             }
             HISTORY_DATE if data.len() == 8 => Extension::HistoryDate(u64_at(data, 0)),
+            CLUSTER_NUMBER if data.len() == 8 => Extension::ClusterNumber(u64_at(data, 0)),
             CLIENT_PORT if data.len() >= 2 => Extension::ClientPort(u16_at(data, 0)),
             CLIENT_TLS_PORT if data.len() >= 2 => Extension::ClientTlsPort(u16_at(data, 0)),
             _ => Extension::Unknown(kind),
@@ -110,9 +114,10 @@ impl<'a> Extension<'a> {
             Extension::Secret(secret) | Extension::QuerySecret(secret) => {
                 EXTENSION_HEADER + secret.0.len()
             }
-            Extension::ClientPort(_) | Extension::ClientTlsPort(_) | Extension::HistoryDate(_) => {
-                EXTENSION_HEADER + 8
-            }
+            Extension::ClientPort(_)
+            | Extension::ClientTlsPort(_)
+            | Extension::HistoryDate(_)
+            | Extension::ClusterNumber(_) => EXTENSION_HEADER + 8,
             Extension::Forgotten { .. } => EXTENSION_FORGOTTEN,
             Extension::ShardId(_) => EXTENSION_SHARD_ID,
             Extension::Unknown(_) => EXTENSION_HEADER,
@@ -132,6 +137,7 @@ impl<'a> Extension<'a> {
             Extension::ClientTlsPort(_) => CLIENT_TLS_PORT,
             Extension::QuerySecret(_) => QUERY_SECRET,
             Extension::HistoryDate(_) => HISTORY_DATE,
+            Extension::ClusterNumber(_) => CLUSTER_NUMBER,
             Extension::Unknown(kind) => *kind,
         };
         to.extend_from_slice(&(self.length() as u32).to_be_bytes());
@@ -155,7 +161,9 @@ impl<'a> Extension<'a> {
             Extension::Secret(secret) | Extension::QuerySecret(secret) => {
                 to.extend_from_slice(&secret.0)
             }
-            Extension::HistoryDate(date) => to.extend_from_slice(&date.to_be_bytes()),
+            Extension::HistoryDate(number) | Extension::ClusterNumber(number) => {
+                to.extend_from_slice(&number.to_be_bytes())
+            }
             Extension::Unknown(_) => {}
         }
         to.resize(end, 0);

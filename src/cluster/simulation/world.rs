@@ -122,6 +122,8 @@ pub(super) struct World {
     pub(super) delay_us: (i64, i64),
     /// Microseconds that TLS adds until a link is there.
     pub(super) securing_us: i64,
+    /// What the name server answers.
+    pub(super) names: HashMap<String, IpText>,
     log: bool,
 }
 
@@ -140,6 +142,7 @@ impl World {
             number: 0,
             delay_us: (100, 20_000),
             securing_us: 0,
+            names: HashMap::new(),
             log: std::env::var_os("SLOTWISE_SIM_LOG").is_some(),
         };
         for at in 0..machines {
@@ -333,9 +336,23 @@ impl World {
             return;
         }
         self.replicate(at);
+        self.look_up_names(at);
         self.act_on(at, |cluster, now_ms| cluster.tick(now_ms));
         let delay_us = 100_000 + self.random.below(2000) as i64;
         self.after(delay_us, Event::Tick { machine: at, start });
+    }
+
+    /// Gives a machine the addresses of the host names that it asks for.
+    fn look_up_names(&mut self, at: usize) {
+        let cluster = self.machines[at].cluster.as_ref();
+        let hosts = cluster.map(|cluster| cluster.silent_hosts(self.clock_ms(at)));
+        for host in hosts.into_iter().flatten() {
+            if let Some(ip) = self.names.get(&host).copied() {
+                self.act_on(at, |cluster, now_ms| {
+                    cluster.probe_host(now_ms, &host, &[ip])
+                });
+            }
+        }
     }
 
     /// Repeats old requests for votes, as if the network had delayed them: a node that has voted must remember it.
@@ -561,9 +578,9 @@ impl World {
         };
         let is_target = |machine: &Machine| machine.ip == ip && machine.settings.bus_port == port;
         let target = self.machines.iter().position(is_target);
-        if let Some(target) = target
-            && !self.reaches(opener, target)
-        {
+        // Packets for an address that no machine has vanish.
+        let is_unused = self.machines.iter().all(|machine| machine.ip != ip);
+        if is_unused || target.is_some_and(|target| !self.reaches(opener, target)) {
             return self.after(RETRY_US, Event::Connect { connection });
         }
         debug_assert_eq!(self.machines[opener].start, start);

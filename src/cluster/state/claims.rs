@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Binds to `claimer` the slots that it claims and may have.
-    fn take_claims(&mut self, claimer: NodeKey, config_epoch: u64, claimed: &SlotSet) {
+    pub(super) fn take_claims(&mut self, claimer: NodeKey, config_epoch: u64, claimed: &SlotSet) {
         if claimer == self.members.myself {
             return;
         }
@@ -135,7 +135,9 @@ impl Cluster {
             if owner == Some(my_owner) {
                 lost.insert(slot);
             }
-            self.members.unbind(&mut self.env, slot);
+            if self.members.unbind(&mut self.env, slot) {
+                self.members.nodes[claimer].took_slots_ms = Some(self.env.now_ms);
+            }
             self.members.bind(&mut self.env, slot, claimer);
             self.env.save_by_tick();
             self.env.check_health_soon();

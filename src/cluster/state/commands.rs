@@ -320,6 +320,9 @@ impl Cluster {
         if self.me().is_replica() && self.me().primary == Some(key) {
             return Err(ErrorReply::FORGET_PRIMARY);
         }
+        if self.is_new_owner(key, now_ms) {
+            return Err(ErrorReply::FORGET_NEW_OWNER);
+        }
         match self.is_lossless() {
             true => self.lossless.record_forget(self.members.nodes[key].id),
             false => self.forget(key, FORGET_MS),

@@ -11,6 +11,7 @@ impl Cluster {
             self.env.save_durably();
         }
         self.tick_standalone();
+        self.expire_probes();
         for key in self
             .members
             .check_nodes(&mut self.env, self.manual.replica())

@@ -6,6 +6,9 @@ use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::seldom::Seldom;
 use slotwise_store::persistence::loading::StartupData;
 
+/// After an outage that may have hit all nodes, the others get this long to recover from it, but at most the node timeout.
+const RECOVERY_MS: i64 = 3000;
+
 /// What is left to do at the end of a turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Todo {
@@ -26,8 +29,8 @@ pub struct Env {
     pub observed: Observed,
     /// This replica is saving its final snapshot. It serves no reads, and must not be promoted.
     pub is_exiting: bool,
-    /// Until this time the node keeps its suspicions to itself (`Cluster::observe_stall`).
-    pub reports_after_ms: i64,
+    /// Until this time the node keeps its suspicions to itself.
+    reports_after_ms: i64,
     pub random: Random,
     pub counters: Counters,
     pub todo: Todo,
@@ -63,6 +66,11 @@ impl Env {
             actions: Vec::new(),
             strangers: Seldom::new(),
         }
+    }
+
+    /// Keeps this node from reporting failures until the other nodes have had time to recover too.
+    pub fn withhold_reports(&mut self, now_ms: i64) {
+        self.reports_after_ms = now_ms + RECOVERY_MS.min(self.settings.timeout_ms());
     }
 
     pub fn withholds_reports(&self) -> bool {

@@ -6,14 +6,11 @@ use super::super::packet::{self, Kind};
 use super::Cluster;
 use super::table::NodeKey;
 
-/// After a stall of this node, the others get this long to recover from the same one, but at most the node timeout.
-const RECOVERY_MS: i64 = 3000;
-
 impl Cluster {
     /// This node is off the bus, or its disk is stalled, so it cannot vote. The silence of others may have the same cause, and is
     /// therefore not reported. They stay suspected, which keeps this node from serving in a minority.
     pub fn observe_stall(&mut self, now_ms: i64) {
-        self.env.reports_after_ms = now_ms + RECOVERY_MS.min(self.env.settings.timeout_ms());
+        self.env.withhold_reports(now_ms);
     }
 
     /// Saves nodes.conf when another voter falls silent. An idle node would not notice otherwise that its own disk is stalled too.

@@ -1,16 +1,12 @@
 //! What a packet tells of other nodes (specification, 3.3).
 
 use super::super::flags::NodeFlags;
-use super::super::node_id::NodeId;
 use super::super::packet::{GossipSection, Told};
 use super::Cluster;
 use super::table::NodeKey;
 
 /// How far ahead of this node's clock a time in gossip may be, milliseconds.
 const AHEAD_MS: i64 = 500;
-
-/// Longest time for which another node can have a node forgotten here, seconds.
-const FORGOTTEN_S_MAX: u64 = 24 * 60 * 60;
 
 impl Cluster {
     /// Handles gossip. `sender` is `None` in the MEET of an unknown node, whose gossip may refresh known nodes but add none.
@@ -75,48 +71,6 @@ impl Cluster {
                 && !self.env.is_standalone()
             {
                 self.members.move_to(&mut self.env, key, address);
-            }
-        }
-    }
-
-    /// An operator has removed a node on another one. A sender cannot remove itself.
-    pub(super) fn on_forgotten(&mut self, sender: NodeKey, id: NodeId, ttl_s: u64) {
-        let Some(key) = self.members.nodes.find(&id) else {
-            return;
-        };
-        if key == self.members.myself
-            || key == sender
-            || self.me().primary == Some(key)
-            || self.env.is_standalone()
-        {
-            return;
-        }
-        let ttl_ms = ttl_s.min(FORGOTTEN_S_MAX) as i64 * 1000;
-        self.forget(key, ttl_ms);
-    }
-
-    /// Removes a node from all parts, and keeps gossip from adding it again for a while.
-    ///
-    /// That is deferred for the target of a granted handoff: this node would ignore its claim, and resume writes to its slots.
-    pub(super) fn forget(&mut self, key: NodeKey, ttl_ms: i64) {
-        let id = self.members.nodes[key].id;
-        if self.jobs.awaits_claim_of(id, self.env.now_ms) {
-            self.deferred_forgets.insert(id, ttl_ms);
-            return;
-        }
-        self.manual_replica_gone(key);
-        self.lossless.remove_peer(id);
-        self.members.ban(&mut self.env, key, ttl_ms);
-    }
-
-    /// Repeats the removals that were deferred.
-    pub(super) fn continue_forgetting(&mut self) {
-        for (id, ttl_ms) in std::mem::take(&mut self.deferred_forgets) {
-            // A source that has handed off its last slots replicates the target.
-            if let Some(key) = self.members.nodes.find(&id)
-                && self.me().primary != Some(key)
-            {
-                self.forget(key, ttl_ms);
             }
         }
     }

@@ -5,7 +5,7 @@ use super::super::address::{Address, IpText};
 use super::super::flags::NodeFlags;
 use super::super::packet::Kind;
 use super::Cluster;
-use super::membership::{Binding, Link};
+use super::membership::{Binding, Link, Purpose};
 use super::table::NodeKey;
 use slotwise_foundation::resp::ErrorReply;
 
@@ -15,6 +15,7 @@ impl Cluster {
         self.env.now_ms = now_ms;
         self.members.add_link(Link {
             node: None,
+            purpose: Purpose::Ordinary,
             is_inbound: true,
             created_ms: now_ms,
             is_connected: true,
@@ -32,8 +33,15 @@ impl Cluster {
             return;
         };
         (of.is_connected, of.local_ip) = (true, local_ip);
-        let key = of.node.expect("an opened link belongs to a node");
+        let Some(key) = of.node else {
+            return self.send_anonymous_ping(link); // only a probe belongs to no node
+        };
         let node = &self.members.nodes[key];
+        // A node that gets MEET adds the sender, so a lossless node first makes sure that it is not of another cluster.
+        if node.is_in_handshake() && node.flags.has(NodeFlags::MEET) && self.lossless.is_on() {
+            of.purpose = Purpose::CheckBeforeMeet;
+            return self.send_anonymous_ping(link);
+        }
         let kind = match node.flags.has(NodeFlags::MEET) {
             true => Kind::Meet,
             false => Kind::Ping,

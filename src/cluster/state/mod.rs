@@ -15,6 +15,8 @@
 //! - `cron.rs`: work done ten times a second
 //! - `electable.rs`: the replicas that could replace this primary
 //! - `env.rs`: the inputs and outputs of a turn, which all parts share
+//! - `foreign.rs`: a lossless node refuses the nodes of other clusters
+//! - `forgetting.rs`: CLUSTER FORGET, which must not leave the slots of a handoff without an owner
 //! - `gossip.rs`: what a packet tells of other nodes (specification, 3.3)
 //! - `health.rs`: whether the cluster is up, which decides what clients get (specification, 5.6)
 //! - `jobs/`: atomic slot migration
@@ -28,6 +30,7 @@
 //! - `rebalance/`: automatic rebalancing
 //! - `restart.rs`: a primary that restarts with less data than a replica yields to it
 //! - `restore.rs`: from nodes.conf and back, and what changes with the settings (specification, section 6 and 4.5)
+//! - `search.rs`: the search for a silent node by its host name
 //! - `send.rs`: the header of packets, and published messages
 //! - `slots.rs`: the slot map for the shards
 //! - `standalone/`: a member of a standalone group
@@ -41,6 +44,8 @@ mod electable;
 mod election;
 mod env;
 mod failure;
+mod foreign;
+mod forgetting;
 mod gossip;
 mod health;
 mod jobs;
@@ -55,6 +60,7 @@ mod rebalance;
 mod receive;
 mod restart;
 mod restore;
+mod search;
 mod send;
 mod slots;
 mod standalone;
@@ -74,6 +80,7 @@ use super::settings::Settings;
 use super::slot_map::SlotMap;
 use env::{Env, Todo};
 use membership::Membership;
+use slotwise_foundation::base::seldom::Seldom;
 use slotwise_foundation::base::slot::Slot;
 use slotwise_store::persistence::loading::StartupData;
 
@@ -138,8 +145,10 @@ pub struct Cluster {
     manual: manual::Manual,
     restart: Option<restart::Restart>,
     jobs: Jobs,
-    /// The nodes to forget when their handoff has ended, each with the length of its ban.
-    deferred_forgets: BTreeMap<NodeId, i64>,
+    /// The nodes to forget when their handoff has ended.
+    deferred_forgets: BTreeMap<NodeId, forgetting::Removal>,
+    /// Limits the log lines about host names that lead to the wrong node.
+    outdated_names: Seldom,
     lossless: lossless::Lossless,
     rebalance: Rebalancer,
     standalone: standalone::Standalone,

@@ -67,6 +67,8 @@ pub struct Node {
     pub displaced_ms: i64,
     /// When it last turned from a replica of this node into a primary.
     pub promoted_ms: Option<i64>,
+    /// When it last took a slot from another node.
+    pub took_slots_ms: Option<i64>,
     /// Which of its replicas last got this node's vote, and when.
     pub last_vote: Option<(NodeId, i64)>,
     /// Since when it has no working replica, as a replica that might move to it sees it.
@@ -114,6 +116,7 @@ impl Node {
             fail_ms: 0,
             displaced_ms: now_ms,
             promoted_ms: None,
+            took_slots_ms: None,
             last_vote: None,
             orphaned_ms: None,
             repl_offset: 0,

@@ -9,6 +9,7 @@ use super::super::packet::{
 };
 use super::super::rebalance::message::Message as RebalanceMessage;
 use super::Cluster;
+use super::membership::Purpose;
 use super::table::NodeKey;
 
 impl Cluster {
@@ -76,10 +77,29 @@ impl Cluster {
     }
 
     fn on_full(&mut self, link: LinkId, header: &Header, body: Body<'_>) {
+        let purpose = self.members.links[&link].purpose;
+        if let Purpose::Probe(sought) = purpose {
+            return self.on_probe_answer(link, sought, header);
+        }
         if self.with_lossless(|it, cx| it.refuses_node(cx, link, header))
             || self.members.rejects_stranger(&mut self.env, link, header)
         {
             return;
+        }
+        if let Body::Gossip {
+            kind,
+            gossip,
+            extensions,
+        } = body
+        {
+            if self.refuses_foreign_node(link, kind, header, gossip, extensions) {
+                return;
+            }
+            if purpose == Purpose::CheckBeforeMeet {
+                self.members.set_purpose(link, Purpose::Ordinary);
+                return self.send_gossip(link, Kind::Meet);
+            }
+            self.note_banned_claim(link, header);
         }
         self.admit_recorded_node(link, header);
         let sender = self.members.sender(&mut self.env, link, header);
@@ -189,7 +209,10 @@ impl Cluster {
             flags.put(NodeFlags::LIGHT_PUBLISH, reads_light);
         }
         if kind != Kind::Pong {
-            self.members.learn_own_address(&mut self.env, link, kind);
+            // A probe goes to the address of a host name, which may be meant for clients only.
+            if !header.sender.is_none() {
+                self.members.learn_own_address(&mut self.env, link, kind);
+            }
             if sender.is_none() && kind == Kind::Meet && !self.env.is_standalone() {
                 self.on_meet(link, header, gossip);
             }

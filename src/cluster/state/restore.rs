@@ -89,6 +89,7 @@ impl Cluster {
             manual: Default::default(),
             restart: None,
             deferred_forgets: Default::default(),
+            outdated_names: Default::default(),
             published: None,
         };
         cluster.configure(now_ms, settings);

@@ -80,7 +80,11 @@ impl Cluster {
     /// Sends PING, PONG or MEET with some gossip (3.2).
     pub(super) fn send_gossip(&mut self, link: LinkId, kind: Kind) {
         let header = self.header();
-        if let Some(key) = self.members.gossip(&mut self.env, link, kind, &header) {
+        let number = self.lossless.record().map(|record| record.cluster);
+        if let Some(key) = self
+            .members
+            .gossip(&mut self.env, link, kind, &header, number)
+        {
             self.with_lossless(|it, cx| it.send_status(cx, key));
         }
     }

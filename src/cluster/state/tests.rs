@@ -1,7 +1,13 @@
 //! One node, and packets of others made by hand.
 //!
+//! - `addresses.rs`: host names, and the probes of their addresses
+//! - `forgetting.rs`: CLUSTER FORGET of a node that takes slots
 //! - `interruptions.rs`: a node that restarts or stalls
 
+#[cfg(test)]
+mod addresses;
+#[cfg(test)]
+mod forgetting;
 #[cfg(test)]
 mod interruptions;
 

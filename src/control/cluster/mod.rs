@@ -22,6 +22,7 @@
 //! - `maps.rs`: gives the cores a new slot map, and has clients told of new owners
 //! - `measure.rs`: the load of this node and of its slots
 //! - `rebalance.rs`: CLUSTER REBALANCE
+//! - `resolver.rs`: looks up the host names of other nodes
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: cuts a node that cannot serve off from the bus
 //! - `standalone.rs`: the driver of a standalone group
@@ -45,6 +46,7 @@ mod profile;
 mod progress;
 mod raft_file;
 mod rebalance;
+mod resolver;
 mod setslot;
 mod silence;
 mod standalone;
@@ -287,6 +289,7 @@ pub(crate) struct Bus {
     has_final_snapshot: bool,
     meter: measure::Meter,
     users_digest: profile::UsersDigest,
+    resolver: resolver::Resolver,
     /// Only in a standalone group.
     standalone: Option<standalone::Driver>,
 }
@@ -369,6 +372,7 @@ impl Bus {
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
             users_digest: profile::UsersDigest::default(),
+            resolver: resolver::Resolver::new(),
             standalone: (boot.discovery).map(|it| standalone::Driver::new(it.start(cx))),
         };
         login::log_requirements(cx);
@@ -404,6 +408,7 @@ impl Bus {
             .tick(cx, &self.cluster, self.progress.worker());
         self.observe_group(cx, now);
         self.observe_profile(cx);
+        self.search_silent_peers(now);
         self.close_unauthenticated(cx, now);
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.

@@ -1,17 +1,16 @@
 //! The driver of a standalone group: it resolves the members' names, greets them, publishes the state of the group, and
 //! carries out the failovers that are requested on the Sentinel port.
 
-use std::net::ToSocketAddrs;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Bus;
+use super::resolver::resolve;
 use crate::context::Context;
 use crate::discovery::{Discovery, FailoverRequest};
-use slotwise_cluster::address::IpText;
 use slotwise_cluster::lossless::{InSyncBasis, Ticket};
 use slotwise_cluster::standalone::{Greeting, GroupSettings, HostPort};
 use slotwise_foundation::base::clock::{boot_ms, steady_ms};
-use slotwise_foundation::base::pool::{Pending, Pool};
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::ErrorReply;
 
@@ -30,24 +29,9 @@ pub(super) fn settings(config: &Config, sentinel_port: u16) -> Option<GroupSetti
     })
 }
 
-/// The lookups of one host. Each host has its own thread, so that a slow lookup delays no other.
-struct Resolver {
-    host: String,
-    worker: Pool,
-    running: Option<Pending<Vec<IpText>>>,
-    started_ms: i64,
-}
-
-fn resolve(host: &str) -> Vec<IpText> {
-    let addresses = (host, 0).to_socket_addrs().into_iter().flatten();
-    let ips = addresses.filter_map(|address| IpText::new(&address.ip().to_string()));
-    ips.collect()
-}
-
 /// See the module documentation.
 pub(super) struct Driver {
     pub discovery: Discovery,
-    resolvers: Vec<Resolver>,
     /// The takeovers that wait for their outcome.
     takeovers: Vec<(Ticket, FailoverRequest)>,
     /// What determined the in-sync set when a change of it was last published.
@@ -58,7 +42,6 @@ impl Driver {
     pub fn new(discovery: Discovery) -> Self {
         Driver {
             discovery,
-            resolvers: Vec::new(),
             takeovers: Vec::new(),
             in_sync_basis: None,
         }
@@ -68,8 +51,7 @@ impl Driver {
 impl Bus {
     /// Called ten times a second, before the state machine's tick.
     pub(super) fn observe_group(&mut self, cx: &Context, now_ms: i64) {
-        let (Some(driver), Some(group)) = (&mut self.standalone, self.cluster.group().cloned())
-        else {
+        let Some(group) = self.cluster.group().cloned() else {
             return;
         };
         let server = &cx.server;
@@ -82,34 +64,17 @@ impl Bus {
             true => RESOLVE_MS.0,
             false => RESOLVE_MS.1,
         };
-        let resolvers = &mut driver.resolvers;
-        resolvers.retain(|it| group.members.iter().any(|member| member.host == it.host));
+        let mut names = BTreeSet::new();
         for host in group.members.into_iter().map(|member| member.host) {
             if host.parse::<std::net::IpAddr>().is_ok() {
                 let ips = resolve(&host);
                 self.cluster.host_resolved(host, ips);
-            } else if resolvers.iter().all(|it| it.host != host) {
-                resolvers.push(Resolver {
-                    host,
-                    worker: Pool::serial("resolver"),
-                    running: None,
-                    started_ms: now_ms - interval_ms,
-                });
+            } else {
+                names.insert(host);
             }
         }
-        for resolver in resolvers {
-            if let Some(ips) = resolver.running.as_ref().and_then(Pending::take) {
-                resolver.running = None;
-                // When a lookup fails, the earlier addresses are the best guess.
-                if !ips.is_empty() {
-                    self.cluster.host_resolved(resolver.host.clone(), ips);
-                }
-            }
-            if resolver.running.is_none() && now_ms - resolver.started_ms >= interval_ms {
-                let host = resolver.host.clone();
-                resolver.running = Some(resolver.worker.compute(move || resolve(&host)));
-                resolver.started_ms = now_ms;
-            }
+        for (host, ips) in self.resolver.poll(names, interval_ms, now_ms) {
+            self.cluster.host_resolved(host, ips);
         }
     }
 

@@ -1,11 +1,13 @@
 """Fixtures for the tests of this folder."""
 
+import contextlib
 import ctypes
 import os
 import subprocess
 
 import programs
 import pytest
+from dns_kit import NameServer
 
 CLONE_NEWNET = 0x40000000
 
@@ -27,3 +29,10 @@ def private_network():
             yield address
         finally:
             assert libc.setns(original.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+
+
+@pytest.fixture
+def dns(private_network, tmp_path):
+    """A name server in a new network namespace. Request it before `servers`, and mark the test `root`."""
+    with contextlib.closing(NameServer(tmp_path)) as name_server:
+        yield name_server

@@ -149,13 +149,13 @@ impl Jobs {
         jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
     }
 
-    /// Whether `target` has been granted slots, and its claim of them is not overdue.
-    pub(in crate::state) fn awaits_claim_of(&self, target: NodeId, now_ms: i64) -> bool {
+    /// Whether slots have been granted to or by `peer`, and the outcome is neither known nor overdue.
+    pub(in crate::state) fn awaits_handoff_with(&self, peer: NodeId, now_ms: i64) -> bool {
         self.active.iter().any(|job| {
-            job.is_handing_off()
-                && (job.stage, job.target) == (Stage::Granted, target)
-                && !job.attempt.is_recorded
-                && now_ms - job.changed_ms <= self.limits.pause_timeout_ms
+            let is_in_time = now_ms - job.changed_ms <= self.limits.pause_timeout_ms;
+            job.stage == Stage::Granted
+                && (job.source == peer || job.target == peer)
+                && (job.attempt.is_recorded || is_in_time)
         })
     }
 

@@ -110,7 +110,7 @@ impl Membership {
             "replica is reachable again"
         } else if node.slot_count == 0 {
             "master without slots is reachable again"
-        } else if is_lossless {
+        } else if is_lossless || node.replicas.is_empty() {
             "master is reachable again" // no election depends on the flag
         } else if now_ms - node.fail_ms > undo_ms {
             "is reachable again and nobody is serving its slots after some time"

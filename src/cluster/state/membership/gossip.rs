@@ -29,16 +29,22 @@ impl Membership {
     }
 
     /// Adds a node whose ID is known, without a handshake.
-    pub fn add_node(&mut self, env: &mut Env, id: NodeId, flags: NodeFlags, address: Address) {
+    pub fn add_node(
+        &mut self,
+        env: &mut Env,
+        id: NodeId,
+        flags: NodeFlags,
+        address: Address,
+    ) -> NodeKey {
         let shard_id = NodeId::random(&mut env.random);
         let mut node = Node::new(id, shard_id, flags, env.now_ms);
         node.address = address;
         if flags.has(NodeFlags::FAIL) {
             node.fail_ms = env.now_ms;
         }
-        self.nodes.insert(node);
         env.save_soon();
         env.check_health_soon();
+        self.nodes.insert(node)
     }
 
     pub fn entry_address(&self, env: &Env, entry: &GossipEntry) -> Option<Address> {
@@ -72,14 +78,20 @@ impl Membership {
                 Extension::ClientTlsPort(port) => client.tls_port = port,
                 Extension::Secret(secret) => self.nodes[sender].secret = Some(secret),
                 Extension::QuerySecret(secret) => access = Access::Granted(secret),
-                Extension::Forgotten { .. } | Extension::HistoryDate(_) | Extension::Unknown(_) => {
-                }
+                Extension::Forgotten { .. }
+                | Extension::HistoryDate(_)
+                | Extension::ClusterNumber(_)
+                | Extension::Unknown(_) => {}
             }
         }
         self.nodes.aside(sender).access = access;
         let node = &mut self.nodes[sender];
-        if node.hostname != hostname || node.node_name != node_name || node.client_address != client
-        {
+        // A restarted node sends its names only once it knows that the receiver reads them. Slotwise then adds its shard ID.
+        let withholds_names = shard_id.is_none() && node.supports_lossless == Some(true);
+        let has_changed = node.hostname != hostname
+            || node.node_name != node_name
+            || node.client_address != client;
+        if has_changed && !withholds_names {
             node.client_address = client;
             node.hostname = hostname.to_owned();
             node.node_name = node_name.to_owned();
@@ -129,13 +141,14 @@ impl Membership {
         std::mem::take(&mut self.queued)
     }
 
-    /// Sends a packet with gossip, and returns its receiver if that is known.
+    /// Sends a packet with gossip, and returns its receiver if that is known. `cluster_number` is set in lossless mode.
     pub fn gossip(
         &mut self,
         env: &mut Env,
         link: LinkId,
         kind: Kind,
         header: &Header,
+        cluster_number: Option<u64>,
     ) -> Option<NodeKey> {
         let of = self.links.get(&link)?;
         let receiver = of.node;
@@ -161,6 +174,7 @@ impl Membership {
                 .filter(|_| receiver == self.me().primary);
             extensions.extend(date.map(Extension::HistoryDate));
         }
+        extensions.extend(cluster_number.map(Extension::ClusterNumber));
         let bytes = packet::gossip(kind, header, &entries, &extensions);
         self.send(env, link, kind, bytes.into());
         receiver
@@ -246,9 +260,9 @@ impl Membership {
             ];
             extensions.extend(announced.into_iter().flatten());
         }
-        for (id, until_ms) in self.forgotten.iter().take(ENTRIES_MAX - 10) {
+        for (id, ban) in self.forgotten.iter().take(ENTRIES_MAX - 10) {
             // In whole seconds: an entry with less than one left is not sent.
-            let ttl_s = (until_ms - env.now_ms) / 1000;
+            let ttl_s = (ban.until_ms - env.now_ms) / 1000;
             if ttl_s > 0 {
                 extensions.push(Extension::Forgotten {
                     id: *id,

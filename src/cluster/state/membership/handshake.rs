@@ -169,7 +169,11 @@ impl Membership {
         let node = &mut self.nodes[key];
         node.displaced_ms = env.now_ms;
         node.flags.put(NodeFlags::NO_ADDRESS, true);
-        node.address = Address::NONE;
+        // The search for a node by its host name needs its bus port.
+        match node.hostname.is_empty() {
+            true => node.address = Address::NONE,
+            false => node.address.ip = IpText::EMPTY,
+        }
         let text = format!(
             "A different node replied at the address of node {}",
             node.id
@@ -209,6 +213,10 @@ impl Membership {
         if self.nodes[key].address == address {
             return;
         }
+        // When all nodes have moved, each suspects all others. The first that meet must not agree that the rest have failed.
+        if self.lacks_links_to_most_voters() {
+            env.withhold_reports(env.now_ms);
+        }
         if let Some(link) = self.nodes[key].outbound {
             self.close_link(env, link);
         }
@@ -225,6 +233,15 @@ impl Membership {
         }
         env.save_soon();
         env.check_health_soon();
+    }
+
+    fn lacks_links_to_most_voters(&self) -> bool {
+        let (mut voters, mut linked) = (0, 0);
+        for (key, _) in self.nodes.iter().filter(|(_, node)| node.is_voter()) {
+            voters += 1;
+            linked += usize::from(key == self.myself || self.has_answered(key));
+        }
+        2 * linked <= voters
     }
 
     /// Takes over this node's own address: the one at which another node has connected. The stored one may be that of an earlier host.
@@ -249,32 +266,6 @@ impl Membership {
         );
         env.save_soon();
         env.todo.map = true;
-    }
-
-    /// Removes a node, and keeps gossip from adding it again for a while.
-    pub fn ban(&mut self, env: &mut Env, key: NodeKey, ttl_ms: i64) {
-        self.expire_forgotten(env);
-        let until_ms = env.now_ms.saturating_add(ttl_ms);
-        self.forgotten.insert(self.nodes[key].id, until_ms);
-        self.remove_node(env, key);
-        env.save_soon();
-        env.check_health_soon();
-    }
-
-    /// Whether gossip must not add the node again.
-    pub fn is_forgotten(&mut self, env: &Env, id: &NodeId) -> bool {
-        self.expire_forgotten(env);
-        self.forgotten.contains_key(id)
-    }
-
-    fn expire_forgotten(&mut self, env: &Env) {
-        let now_ms = env.now_ms;
-        self.forgotten.retain(|_, until_ms| *until_ms >= now_ms);
-    }
-
-    /// Allows gossip to add all removed nodes again.
-    pub fn clear_forgotten(&mut self) {
-        self.forgotten.clear();
     }
 
     /// Takes a node out of the table and out of everything that refers to it.

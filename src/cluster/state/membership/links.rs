@@ -17,11 +17,24 @@ pub enum Binding {
     Bound,
 }
 
+/// What the next packet on a link is expected for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The link carries all kinds of packets.
+    Ordinary,
+    /// It only asks whether this node is at the address (`search.rs`).
+    Probe(NodeId),
+    /// MEET follows unless the answer comes from another cluster (`foreign.rs`).
+    CheckBeforeMeet,
+}
+
 /// A connection of the bus.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// The node at the other end. For an accepted link it is unknown until the first packet names the sender.
+    /// The node at the other end. For an accepted link it is unknown until the first packet names the sender. A probe has none.
     pub node: Option<NodeKey>,
+    /// What it is used for.
+    pub purpose: Purpose,
     /// Accepted, not opened.
     pub is_inbound: bool,
     /// Since when, Unix milliseconds.
@@ -57,18 +70,38 @@ impl Membership {
             }
             return;
         }
+        let link = self.connect(env, Some(key), Purpose::Ordinary, ip, port);
+        self.nodes[key].outbound = Some(link);
+    }
+
+    /// Opens a link to a bus port.
+    pub fn connect(
+        &mut self,
+        env: &mut Env,
+        node: Option<NodeKey>,
+        purpose: Purpose,
+        ip: IpText,
+        port: u16,
+    ) -> LinkId {
         let link = self.add_link(Link {
-            node: Some(key),
+            node,
+            purpose,
             is_inbound: false,
-            created_ms: now_ms,
+            created_ms: env.now_ms,
             is_connected: false,
             has_spoken: false,
             binding: Binding::Unknown,
             peer_ip: ip,
             local_ip: IpText::EMPTY,
         });
-        self.nodes[key].outbound = Some(link);
         env.act(Action::OpenLink { link, ip, port });
+        link
+    }
+
+    pub fn set_purpose(&mut self, link: LinkId, purpose: Purpose) {
+        if let Some(of) = self.links.get_mut(&link) {
+            of.purpose = purpose;
+        }
     }
 
     /// Closes a link and forgets it.

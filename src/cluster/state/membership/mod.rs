@@ -1,5 +1,6 @@
 //! The nodes that this one knows, with their links, roles and slots. It depends on no other part of the cluster state.
 //!
+//! - `bans.rs`: the removed nodes that gossip must not add again
 //! - `conf.rs`: the node table in nodes.conf, and the settings that this node announces
 //! - `epoch.rs`: the current epoch, and this node's configuration epoch
 //! - `failure.rs`: failure reports, and the flags PFAIL and FAIL
@@ -11,6 +12,7 @@
 //! - `secrets.rs`: which nodes take part in distributed queries
 //! - `slots.rs`: slot owners and open slots
 
+mod bans;
 mod conf;
 mod epoch;
 mod failure;
@@ -30,7 +32,7 @@ use crate::packet::Kind;
 use crate::{LinkId, NodeId, SlotSet};
 use slotwise_foundation::base::slot::{SLOTS, Slot};
 
-pub use links::{Binding, Link};
+pub use links::{Binding, Link, Purpose};
 
 /// This node's view of the cluster.
 pub struct Membership {
@@ -49,8 +51,10 @@ pub struct Membership {
     pub(super) migrating: BTreeMap<Slot, NodeKey>,
     pub(super) importing: BTreeMap<Slot, NodeKey>,
     pub(super) current_epoch: u64,
-    /// Nodes that gossip must not add again before the given time.
-    forgotten: BTreeMap<NodeId, i64>,
+    /// The nodes that an operator has removed.
+    pub(super) forgotten: BTreeMap<NodeId, bans::Ban>,
+    /// Nodes of other clusters, which gossip must not add again before the given time.
+    foreign: BTreeMap<NodeId, i64>,
     ticks: u64,
     /// Nodes that the last tick found unreachable: those that still are go into every ping.
     suspects: Vec<NodeKey>,
@@ -76,6 +80,7 @@ impl Membership {
             importing: BTreeMap::new(),
             current_epoch: 0,
             forgotten: BTreeMap::new(),
+            foreign: BTreeMap::new(),
             ticks: 0,
             suspects: Vec::new(),
             gossip_round: 0,

@@ -123,6 +123,7 @@ impl Membership {
     pub fn set_owners(&mut self, env: &mut Env, owners: &BTreeMap<NodeKey, &SlotSet>) {
         self.unclaimed.clear();
         let none = SlotSet::default();
+        let mut vacated = SlotSet::default();
         for key in self.nodes.keys() {
             let wanted = owners.get(&key).copied().unwrap_or(&none);
             if self.nodes[key].slots == *wanted {
@@ -131,9 +132,12 @@ impl Membership {
             let had = self.nodes[key].slots.clone();
             for slot in had.iter().filter(|slot| !wanted.contains(*slot)) {
                 self.unbind(env, slot);
+                vacated.insert(slot);
             }
             for slot in wanted.iter().filter(|slot| !had.contains(*slot)) {
-                self.unbind(env, slot);
+                if self.unbind(env, slot) || vacated.contains(slot) {
+                    self.nodes[key].took_slots_ms = Some(env.now_ms);
+                }
                 self.bind(env, slot, key);
             }
             env.save_by_tick();

@@ -83,6 +83,8 @@ texts! {
     FORGET_MYSELF = "ERR I tried hard but I can't forget myself...";
     /// CLUSTER FORGET of a replica's primary.
     FORGET_PRIMARY = "ERR Can't forget my master!";
+    /// CLUSTER FORGET of a running node that has taken slots in the last seconds.
+    FORGET_NEW_OWNER = "ERR Can't forget a node that has just taken over slots. Move them to another node first.";
     /// CLUSTER REPLICATE of this node.
     REPLICATE_MYSELF = "ERR Can't replicate myself";
     /// CLUSTER REPLICATE of a replica.
