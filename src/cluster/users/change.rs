@@ -77,7 +77,7 @@ impl Stamp {
 
 /// The command that has caused a change. Procedures that go from member to member send the same command to each of them.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Command {
+pub(super) struct UserCommand {
     pub digest: Digest,
     /// The members that have received it.
     pub received_by: BTreeSet<NodeId>,
@@ -85,14 +85,14 @@ pub(super) struct Command {
 
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Change {
+pub(super) struct UserChange {
     pub name: Name,
     pub stamp: Stamp,
     /// The new definition. `None` deletes the user or role.
     pub rules: Option<Vec<u8>>,
     /// The digest of `rules`.
     pub digest: Digest,
-    pub command: Option<Command>,
+    pub command: Option<UserCommand>,
     /// Earlier definitions, the oldest first.
     pub earlier: Vec<Digest>,
     /// Further definitions that members had in their files when they applied the change.
@@ -107,7 +107,7 @@ pub(super) struct Change {
     pub is_obsolete: bool,
 }
 
-impl Change {
+impl UserChange {
     /// Whether a definition is known to be older than this change.
     pub fn supersedes(&self, definition: Digest) -> bool {
         self.earlier.contains(&definition) || self.configured.contains(&definition)
@@ -119,7 +119,7 @@ impl Change {
     }
 
     /// Adds what another copy of this change knows. Returns whether any of it was new.
-    pub fn absorb(&mut self, copy: Change) -> bool {
+    pub fn absorb(&mut self, copy: UserChange) -> bool {
         let before = self.known_facts();
         self.configured.extend(copy.configured);
         self.saved_by.extend(copy.saved_by);

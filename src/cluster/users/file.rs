@@ -5,7 +5,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::change::{Change, Digest, Name, Stamp};
+use super::change::{Digest, Name, Stamp, UserChange};
 use super::ledger::Ledger;
 use crate::NodeId;
 use crate::lossless::record::encode;
@@ -20,15 +20,15 @@ pub struct SavedChanges {
     /// The last ACL SAVE of a primary.
     save_ordered: Stamp,
     /// The changes, without their rules and commands.
-    changes: Vec<Change>,
+    changes: Vec<UserChange>,
 }
 
 impl SavedChanges {
     pub(super) fn of(ledger: &Ledger, save_ordered: Stamp) -> Self {
-        let is_saved = |change: &&Change| {
+        let is_saved = |change: &&UserChange| {
             !change.is_obsolete && change.digest == ledger.digest_in_files(&change.name)
         };
-        let without_rules = |change: &Change| Change {
+        let without_rules = |change: &UserChange| UserChange {
             rules: None,
             command: None,
             ..change.clone()

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::change::{Change, Command, Digest, Name, Stamp};
+use super::change::{Digest, Name, Stamp, UserChange, UserCommand};
 use super::exchange::Standing;
 use crate::NodeId;
 use slotwise_foundation::base::crc64::crc64;
@@ -49,7 +49,7 @@ impl Edit {
 }
 
 struct Entry {
-    change: Change,
+    change: UserChange,
     sequence: u64,
     overrides_files: bool,
 }
@@ -140,12 +140,12 @@ impl Ledger {
         (entry.overrides_files).then_some(entry.change.rules.as_deref())
     }
 
-    pub(super) fn changes(&self) -> impl Iterator<Item = &Change> {
+    pub(super) fn changes(&self) -> impl Iterator<Item = &UserChange> {
         self.entries.values().map(|entry| &entry.change)
     }
 
     /// The changes that follow a sequence number, each with its own.
-    pub(super) fn after(&self, sequence: u64) -> impl Iterator<Item = (u64, &Change)> {
+    pub(super) fn after(&self, sequence: u64) -> impl Iterator<Item = (u64, &UserChange)> {
         let later = self.by_sequence.range(sequence.saturating_add(1)..);
         later.map(|(sequence, name)| (*sequence, &self.entries[name].change))
     }
@@ -169,7 +169,7 @@ impl Ledger {
             if edit.command.is_none() && same.is_some_and(|same| same.edited_by.is_empty()) {
                 continue;
             }
-            let change = Change {
+            let change = UserChange {
                 stamp,
                 command: self.command_of(&edit, same.and_then(|same| same.command.clone())),
                 earlier: earlier_definitions(last, &edit),
@@ -187,8 +187,8 @@ impl Ledger {
     }
 
     /// The command to remember for an edit. `kept` has led to the same definition, and a command without effect does not displace it.
-    fn command_of(&self, edit: &Edit, kept: Option<Command>) -> Option<Command> {
-        let mut command = kept.or(edit.command.map(|digest| Command {
+    fn command_of(&self, edit: &Edit, kept: Option<UserCommand>) -> Option<UserCommand> {
+        let mut command = kept.or(edit.command.map(|digest| UserCommand {
             digest,
             received_by: BTreeSet::new(),
         }))?;
@@ -200,7 +200,7 @@ impl Ledger {
 
     /// Takes a change from another member. Returns whether it is new, so that the definition in force may have to change.
     /// `members` are all members, if they are known.
-    pub(super) fn merge(&mut self, mut change: Change, members: Option<&[NodeId]>) -> bool {
+    pub(super) fn merge(&mut self, mut change: UserChange, members: Option<&[NodeId]>) -> bool {
         self.observe_stamp(change.stamp);
         let name = change.name.clone();
         match self.entries.get_mut(&name) {
@@ -230,7 +230,7 @@ impl Ledger {
     }
 
     /// Adds a change that is in force on this member, and notes in it what this member's files have.
-    pub(super) fn override_files(&mut self, mut change: Change) {
+    pub(super) fn override_files(&mut self, mut change: UserChange) {
         let in_files = self.digest_in_files(&change.name);
         // Equal digests do not show that the change is saved: an operator may have edited the files since they were last read.
         if in_files != change.digest && !change.supersedes(in_files) {
@@ -281,7 +281,7 @@ impl Ledger {
         }
     }
 
-    fn insert(&mut self, change: Change, overrides_files: bool) {
+    fn insert(&mut self, change: UserChange, overrides_files: bool) {
         let name = change.name.clone();
         let entry = Entry {
             change,
@@ -306,13 +306,13 @@ impl Ledger {
     }
 }
 
-fn note_if_obsolete(change: &mut Change, members: Option<&[NodeId]>) {
+fn note_if_obsolete(change: &mut UserChange, members: Option<&[NodeId]>) {
     change.is_obsolete |=
         members.is_some_and(|members| members.iter().all(|node| change.edited_by.contains(node)));
 }
 
 /// The definitions that `edit` supersedes. They include those of earlier changes, which a member may have saved or been given since.
-fn earlier_definitions(last: Option<&Change>, edit: &Edit) -> Vec<Digest> {
+fn earlier_definitions(last: Option<&UserChange>, edit: &Edit) -> Vec<Digest> {
     let inherited = last.into_iter().flat_map(|last| {
         let known = last.earlier.iter().chain(&last.configured);
         known.chain([&last.digest])

@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::change::{Change, Stamp};
+use super::change::{Stamp, UserChange};
 use crate::NodeId;
 use crate::lossless::record::encode;
 use crate::packet::{self, ModuleMessage};
@@ -56,7 +56,7 @@ pub(super) struct Progress {
 pub(super) struct Batch {
     pub after: u64,
     pub through: u64,
-    pub changes: Vec<Change>,
+    pub changes: Vec<UserChange>,
 }
 
 /// See the module documentation.

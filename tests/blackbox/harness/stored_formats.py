@@ -116,10 +116,13 @@ def declared_formats():
         "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/recovery/backup/index.rs").read_text())[1],
     }
     recovery = source("src/recovery", without="test|backup/")
-    types = dict(re.findall(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?;|\{.*?\n\})", source("src/cluster") + recovery, re.S))
-    stored = ["DurableState", "Command"]  # an entry of the Raft log holds an encoded Command
-    stored += [name for name in types if f"struct {name} " in recovery]
+    borsh_type = re.compile(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?\);|\{.*?\n\})", re.S)
+    declared = borsh_type.findall(source("src/cluster") + recovery)
+    types = dict(declared)
+    stored = ["DurableState", "SavedChanges", "Command"]  # an entry of the Raft log holds an encoded Command
+    stored += [name for name, _ in borsh_type.findall(recovery)]
     for name in stored:
+        assert [other for other, _ in declared].count(name) == 1, f"Two types are named {name}. Rename one, so that the stored one is pinned."
         formats[f"type {name}"] = " ".join(re.sub(r"\bpub(\(.*?\))? |\w+: ", "", types[name]).split())
         stored += sorted(set(re.findall(r"\w+", types[name])).intersection(types).difference(stored))
     return formats
