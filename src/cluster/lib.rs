@@ -8,6 +8,7 @@
 //!
 //! - `action.rs`: what the cluster wants done: values that the driver carries out
 //! - `address.rs`: where a node is: its address as text with room for any IPv6 address, and its ports
+//! - `checked_file.rs`: the layout of the small files that hold one value and a checksum
 //! - `flags.rs`: what a node is, as 16 bits of the wire and as the words of CLUSTER NODES (specification, 2.1)
 //! - `members.rs`: the nodes as distributed queries see them
 //! - `node_id.rs`: the name of a node on the bus and in nodes.conf
@@ -30,6 +31,7 @@
 
 mod action;
 pub mod address;
+mod checked_file;
 mod flags;
 pub mod login;
 pub mod lossless;

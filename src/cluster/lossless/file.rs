@@ -5,8 +5,8 @@ use std::sync::Arc;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::keeper::RaftLog;
-use super::record::{Member, Phase, Record, encode};
-use slotwise_foundation::base::crc64::crc64;
+use super::record::{Member, Phase, Record};
+use crate::checked_file;
 
 const HEADER: &[u8] = b"slotwise-raft 1\n";
 
@@ -51,27 +51,17 @@ impl DurableState {
 
     /// The bytes of the file.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = [HEADER, &encode(self)].concat();
-        bytes.extend(crc64(&bytes).to_le_bytes());
-        bytes
+        checked_file::to_bytes(HEADER, self)
     }
 
     /// Reads the file. The error describes its defect.
     pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
-        let (content, checksum) = bytes.split_last_chunk().ok_or("it is truncated")?;
-        let body = content
-            .strip_prefix(HEADER)
-            .ok_or("its format is not 'slotwise-raft 1'")?;
-        if crc64(content) != u64::from_le_bytes(*checksum) {
-            return Err("its checksum is wrong");
-        }
         let is_valid = |state: &Self| {
             state.record.as_deref().is_none_or(Record::is_valid)
                 && state.raft.as_ref().is_none_or(RaftLog::is_valid)
         };
-        borsh::from_slice(body)
-            .ok()
+        Some(checked_file::parse(HEADER, bytes)?)
             .filter(is_valid)
-            .ok_or("its content is invalid")
+            .ok_or(checked_file::INVALID_CONTENT)
     }
 }

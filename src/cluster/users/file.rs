@@ -8,8 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::change::{Digest, Name, Stamp, UserChange};
 use super::ledger::Ledger;
 use crate::NodeId;
-use crate::lossless::record::encode;
-use slotwise_foundation::base::crc64::crc64;
+use crate::checked_file;
 
 const HEADER: &[u8] = b"slotwise-users 1\n";
 
@@ -62,20 +61,11 @@ impl SavedChanges {
 
     /// The bytes of the file.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = [HEADER, &encode(self)].concat();
-        bytes.extend(crc64(&bytes).to_le_bytes());
-        bytes
+        checked_file::to_bytes(HEADER, self)
     }
 
     /// Reads the file. The error describes its defect.
     pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
-        let (content, checksum) = bytes.split_last_chunk().ok_or("it is truncated")?;
-        let body = content
-            .strip_prefix(HEADER)
-            .ok_or("its format is not 'slotwise-users 1'")?;
-        if crc64(content) != u64::from_le_bytes(*checksum) {
-            return Err("its checksum is wrong");
-        }
-        borsh::from_slice(body).map_err(|_| "its content is invalid")
+        checked_file::parse(HEADER, bytes)
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct SaveReply {
     ordered_ms: i64,
 }
 
-/// The file lies beside nodes.conf.
+/// The file is in the directory of nodes.conf.
 fn path(config: &Config) -> PathBuf {
     format!("{}.users", config.cluster_config_file).into()
 }

@@ -1,7 +1,7 @@
 //! The bytes that writers may still add to the replication stream, and the writes that wait for them.
 //!
 //! The control core publishes the [`Room`] that the replicas have left (`replication/throttle.rs`). Bytes that this figure does not
-//! include yet are *pending*, and a write may begin if it fits beside them. Its bytes are pending without a gap:
+//! include yet are *pending*, and a write may begin if it fits in addition to them. Its bytes are pending without a gap:
 //!
 //! ```text
 //! admitted          forwarded by its shard          merged         the next room is published

@@ -1,45 +1,29 @@
 """A server under Sentinel moves into a group and back, by the procedures of docs/failover.md, while an application writes."""
 
 import contextlib
-import threading
 
 import pytest
 import redis
 from cluster_kit import ask, field, kill, log_of, shut_down
-from group_kit import NAME, formed, members, wait_for_reason
+from group_kit import NAME, Writer, formed, members, wait_for_reason
 from lossless_kit import AOF
 from sentinel_kit import new_sentinel
 from support import wait_until
 
 
-class Application:
+class Application(Writer):
     """Adds numbers to a set in database 1, through whichever of its Sentinels knows a primary."""
 
     def __init__(self, ports):
+        super().__init__()
         sentinels = redis.Sentinel([("127.0.0.1", port) for port in ports], socket_timeout=30)
         self.client = sentinels.master_for(NAME, db=1)
-        self.acknowledged = []
-        self.stops = threading.Event()
 
     def write(self):
         while not self.stops.wait(0.005):
             with contextlib.suppress(redis.RedisError):
                 self.client.sadd("numbers", len(self.acknowledged))
                 self.acknowledged.append(len(self.acknowledged))
-
-    def wait_for_writes(self):
-        count = len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > count + 20, 20, "the application to write")
-
-    @contextlib.contextmanager
-    def running(self):
-        thread = threading.Thread(target=self.write)
-        thread.start()
-        try:
-            yield
-        finally:
-            self.stops.set()
-            thread.join()
 
     def assert_complete(self):
         assert set(self.acknowledged) <= set(map(int, self.client.smembers("numbers")))

@@ -1,7 +1,6 @@
 """TLS is turned on and off in a running group. A Sentinel port never sends a client to a port that it cannot use."""
 
 import contextlib
-import threading
 from pathlib import Path
 
 import ports
@@ -10,7 +9,7 @@ import pytest
 import redis
 import tls_kit
 from cluster_kit import ask, field, kill
-from group_kit import NAME, ask_again, formed, members, set_list, state
+from group_kit import NAME, Writer, ask_again, formed, members, set_list, state
 from lossless_kit import AOF
 from support import wait_until
 
@@ -84,15 +83,14 @@ def answers(client):
         return client.ping()
 
 
-class Application:
+class Application(Writer):
     """Adds numbers to a set. It asks for the primary before each write, and notes every port that is not for its transport."""
 
     def __init__(self, group):
+        super().__init__()
         self.group = group
         self.tls = False
-        self.acknowledged = []
         self.wrong_ports = []
-        self.stops = threading.Event()
 
     def write(self):
         group = self.group
@@ -106,20 +104,6 @@ class Application:
                 with group.connect(port, tls) as client:
                     client.sadd("numbers", len(self.acknowledged))
                     self.acknowledged.append(len(self.acknowledged))
-
-    def wait_for_writes(self):
-        count = len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > count + 6, 30, "writes through every Sentinel port")
-
-    @contextlib.contextmanager
-    def running(self):
-        thread = threading.Thread(target=self.write)
-        thread.start()
-        try:
-            yield
-        finally:
-            self.stops.set()
-            thread.join()
 
 
 @pytest.mark.parametrize("has_fixed_bus", [True, False])

@@ -2,6 +2,7 @@
 
 import contextlib
 import shutil
+import threading
 from pathlib import Path
 
 import ports
@@ -126,3 +127,25 @@ def is_closed(client):
     except ConnectionError:
         return True
     return False
+
+
+class Writer:
+    """An application that writes on a thread of its own. A subclass defines `write`, which notes each acknowledged write."""
+
+    def __init__(self):
+        self.acknowledged = []
+        self.stops = threading.Event()
+
+    def wait_for_writes(self):
+        count = len(self.acknowledged)
+        wait_until(lambda: len(self.acknowledged) > count + 20, 20, "the application to write")
+
+    @contextlib.contextmanager
+    def running(self):
+        thread = threading.Thread(target=self.write)
+        thread.start()
+        try:
+            yield
+        finally:
+            self.stops.set()
+            thread.join()

@@ -21,7 +21,7 @@ texts! {
     GROUP_FAILOVER_DENIED = "NOPERM SENTINEL FAILOVER needs a user with the permission +failover";
     /// TAKEOVER on a copy with less data.
     GROUP_BETTER_COPY = "ERR Another member has more data. Send TAKEOVER to the one that INFO group names as group_best_copy, or stop that member to discard its data";
-    /// TAKEOVER beside a running member that is in sync.
+    /// TAKEOVER while a member that is in sync is running.
     GROUP_COMPLETE_COPY = "ERR This member is not in sync, and another is running with all acknowledged writes. Wait until this member has caught up, or stop the other to discard its data";
     /// REPLICAOF NO ONE on a member that still reaches the server that it replicates.
     GROUP_SOURCE_RUNS = "ERR The server that this member replicates is still running, and the group would lose the writes that it accepts from now on. Wait for master_link_status:up on all members, stop that server, and repeat the command";

@@ -37,7 +37,7 @@ impl ErrorReply {
         ))
     }
 
-    /// CLUSTER FAILOVER TAKEOVER beside a running node that is in sync.
+    /// CLUSTER FAILOVER TAKEOVER while a node that is in sync is running.
     pub fn lossless_complete_copy(node: impl std::fmt::Display) -> Self {
         Self::text(format!(
             "ERR This node is not in sync, and {node} is running with all acknowledged writes. Wait until this node has caught up, \
