@@ -105,6 +105,13 @@ impl Clients {
         if !(state.is_half_closed() || state.is_closed()) {
             return self.notice_unread_end(cx, connection, idle_ms);
         }
+        if cx.write_meter.holds(connection.place) && connection.batch.is_none() {
+            // A throttle can last for long, so the writes of detached connections would pile up in memory.
+            if is_crowded(cx) {
+                self.shut_down(cx, connection);
+            }
+            return;
+        }
         let gates = connection.awaited_gates;
         let is_held = state.waits_for(Awaited::Pause)
             || gates.has(AwaitedGates::DISK)
@@ -120,7 +127,7 @@ impl Clients {
         }
         let has_not_begun = state.waits_for(Awaited::Pause) && connection.batch.is_none();
         if has_not_begun && !self.connections.can_detach() {
-            self.shut_down(cx, connection); // a throttle can last longer than any limit on detached connections
+            self.shut_down(cx, connection); // a snapshot can hold more clients than the limit on detached connections
         } else {
             self.detach(cx, connection);
         }

@@ -5,7 +5,7 @@
 //! replica's connection to the control core.
 //! `member.rs` decides whether a member of a standalone group serves requests.
 //! `backpressure.rs` makes writers wait while the control core is behind with the stream, and `write_meter.rs` while a replica is.
-//! `relay.rs` sends the stream while the control core sleeps.
+//! `waiting_client.rs` notices such a writer that has given up. `relay.rs` sends the stream while the control core sleeps.
 
 pub(crate) mod apply;
 pub(crate) mod backpressure;
@@ -15,4 +15,5 @@ pub(crate) mod handover;
 pub(crate) mod member;
 mod relay;
 pub(crate) mod role;
+mod waiting_client;
 pub(crate) mod write_meter;

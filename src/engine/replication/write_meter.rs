@@ -4,6 +4,7 @@
 //! in slices, so that a burst turns the meter on before its writes have reached the stream. While the meter is on, each write asks for its
 //! bytes before it begins (`request/write_budget.rs`).
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use crate::context::Context;
 use crate::core::TICK_MS;
 use crate::net::{Awaited, Connection};
 use crate::replication::backpressure::POLL_MS;
+use crate::replication::waiting_client::{SETTLE_MS, WaitingClient};
 
 /// The input that a core runs between two looks at the budget, while the meter is off.
 const SLICE_BYTES: u64 = 64 << 10;
@@ -49,10 +51,12 @@ pub(crate) struct WriteMeter {
     /// What the writes of the current pass through a connection's input have taken.
     taken_bytes: u64,
     reservations: Vec<Reservation>,
-    waiting: HashSet<Place>,
+    waiting: HashMap<Place, WaitingClient>,
     grants: HashMap<Place, Grant>,
     /// When the connections that have closed were last removed from the queue, on the steady clock.
     swept_ms: i64,
+    /// When the clients that have begun to wait were last looked at.
+    watched_ms: i64,
 }
 
 impl WriteMeter {
@@ -66,9 +70,10 @@ impl WriteMeter {
             budget,
             taken_bytes: 0,
             reservations: Vec::new(),
-            waiting: HashSet::new(),
+            waiting: HashMap::new(),
             grants: HashMap::new(),
             swept_ms: 0,
+            watched_ms: 0,
         }
     }
 
@@ -82,6 +87,11 @@ impl WriteMeter {
     #[inline]
     pub fn scarce_budget(&self) -> Option<&WriteBudget> {
         self.budget.as_deref().filter(|_| self.is_on)
+    }
+
+    /// Whether a connection waits for its bytes.
+    pub fn holds(&self, place: Place) -> bool {
+        self.waiting.contains_key(&place)
     }
 
     /// Whether background work has to put off its writes.
@@ -148,7 +158,7 @@ impl WriteMeter {
             if !is_covered && !budget.take(bytes) {
                 return false;
             }
-        } else if self.waiting.contains(&place) || !budget.take(bytes) {
+        } else if self.waiting.contains_key(&place) || !budget.take(bytes) {
             return false;
         }
         self.taken_bytes += bytes;
@@ -156,10 +166,11 @@ impl WriteMeter {
     }
 
     /// Queues a connection for these bytes. One that is queued already keeps its turn.
-    pub fn wait(&mut self, writer: Writer, bytes: u64) {
+    pub fn wait(&mut self, writer: Writer, bytes: u64, now_ms: i64) {
         if let Some(budget) = &self.budget
-            && self.waiting.insert(writer.place)
+            && let Entry::Vacant(entry) = self.waiting.entry(writer.place)
         {
+            entry.insert(WaitingClient::New { since_ms: now_ms });
             budget.wait(writer, bytes);
             self.is_in_use = true;
         }
@@ -254,23 +265,46 @@ impl Clients {
         let Some(budget) = meter.budget.as_ref().filter(|_| !meter.waiting.is_empty()) else {
             return;
         };
-        if now_ms - meter.swept_ms >= TICK_MS {
+        let mut departed = Vec::new();
+        let mut watch = |place: Place, client: &mut WaitingClient| {
+            let connection = self.connections.at(place);
+            if connection.is_some_and(|connection| client.has_given_up(connection, now_ms)) {
+                departed.push(place);
+            }
+        };
+        let sweeps = now_ms - meter.swept_ms >= TICK_MS;
+        if sweeps {
             meter.swept_ms = now_ms;
             let waits = |connection: &Connection| connection.has_work();
-            (meter.waiting).retain(|place| self.connections.at(*place).is_some_and(waits));
+            (meter.waiting).retain(|place, _| self.connections.at(*place).is_some_and(waits));
             budget.withdraw(|writer| {
-                writer.core == cx.index && !meter.waiting.contains(&writer.place)
+                writer.core == cx.index && !meter.waiting.contains_key(&writer.place)
             });
         }
-        let granted = budget.collect(cx.index);
-        if granted.is_empty() {
-            return;
+        if sweeps || now_ms - meter.watched_ms >= SETTLE_MS {
+            meter.watched_ms = now_ms;
+            for (place, client) in &mut meter.waiting {
+                if sweeps || client.needs_first_look(now_ms) {
+                    watch(*place, client);
+                }
+            }
         }
+        let granted = budget.collect(cx.index);
         for &(place, bytes) in &granted {
-            meter.waiting.remove(&place);
+            if let Some(mut client) = meter.waiting.remove(&place) {
+                watch(place, &mut client);
+            }
             meter.grant(place, bytes, now_ms);
         }
-        let places: HashSet<Place> = granted.into_iter().map(|(place, _)| place).collect();
-        self.retry_some(cx, Awaited::Pause, |place| places.contains(place));
+        for place in departed {
+            if let Some(mut connection) = self.connections.take(place) {
+                self.shut_down(cx, &mut connection);
+                self.put_back(cx, connection);
+            }
+        }
+        if !granted.is_empty() {
+            let places: HashSet<Place> = granted.into_iter().map(|(place, _)| place).collect();
+            self.retry_some(cx, Awaited::Pause, |place| places.contains(place));
+        }
     }
 }

@@ -59,7 +59,7 @@ impl Core {
                 core: cx.index,
                 place: connection.place,
             };
-            cx.write_meter.wait(writer, bytes);
+            cx.write_meter.wait(writer, bytes, cx.clock.steady_ms());
         }
         Some(self.clients.suspended.defer(cx, connection, Awaited::Pause))
     }

@@ -176,7 +176,7 @@ def writes_held_by_a_replica(primary, client):
 
 
 @pytest.mark.shards(1, 4)
-def test_throttled_clients_that_leave_free_their_connections_and_their_writes_still_run(servers):
+def test_throttled_clients_that_leave_free_their_connections_on_a_crowded_server(servers):
     increment = encode("INCR", "count")
     requests = [increment, encode("GET", "count") + increment, encode("MULTI") + increment + encode("EXEC"),
                 encode("EVAL", "redis.call('INCR', KEYS[1])", 1, "count"), encode("SET", "long", bytes(300_000)) + increment] * 4
@@ -194,7 +194,20 @@ def test_throttled_clients_that_leave_free_their_connections_and_their_writes_st
                     assert not any(b":" in read_to_end(writer.socket) for writer in writers)
                 wait_until(lambda: info_number(client, "clients", "connected_clients") == connected, 60, "the clients to be released")
             assert client.must("GET", "count") is None
-        wait_until(lambda: client.must("GET", "count") == b"%d" % (3 * len(requests)), 60, "the writes to run")
+        assert client.must("INCR", "count") == 1
+
+
+@pytest.mark.shards(1, 4, "2-tls")
+@pytest.mark.parametrize("size", [10, 200_000, 3 * MEGABYTE])
+def test_the_write_of_a_client_that_has_timed_out_does_not_run_later(servers, size):
+    with servers.slotwise(*THROTTLED) as primary, primary.client() as client:
+        with writes_held_by_a_replica(primary, client):
+            connected = info_number(client, "clients", "connected_clients")
+            with primary.client(timeout=2) as writer, pytest.raises(TimeoutError):
+                writer.call("SET", "key", bytes(size))
+            wait_until(lambda: info_number(client, "clients", "connected_clients") == connected, 30, "the client to be released")
+        assert info_number(client, "clients", "blocked_clients") == 0
+        assert client.must("SETNX", "key", "newer") == 1
 
 
 @pytest.mark.shards(1, 4)
