@@ -307,7 +307,8 @@ pub(super) fn rewrite_config(cx: &Context, admin: &mut Admin, asker: Asker, all:
     }
     // The file has the users, and a member of a group keeps track of which of their changes are saved.
     let users = cx.users.clone();
-    let job = move || rewrite().map(|()| Files::of(&users));
+    let config = cx.config.clone();
+    let job = move || rewrite().map(|()| Files::of(&users, &config));
     let (core, ticket) = asker;
     admin.offload(cx, job, move |control, outcome| match outcome {
         Ok(files) => control.note_saved_users(files, move |control| {

@@ -95,8 +95,10 @@ pub(super) struct UserChange {
     pub command: Option<UserCommand>,
     /// Earlier definitions, the oldest first.
     pub earlier: Vec<Digest>,
-    /// Further definitions that members had in their files when they applied the change.
-    pub configured: BTreeSet<Digest>,
+    /// What members had in their files when they applied the change: always for its author, and for others if `earlier` lacks it.
+    pub configured: BTreeSet<(NodeId, Digest)>,
+    /// The definitions of `configured` that another member has been given since. A rolling edit was under way, so they are the newest.
+    pub rolled_out: BTreeSet<Digest>,
     /// The files of some member had the name when it applied the change.
     pub was_configured: bool,
     /// The members that have saved the new definition to their files, or loaded it from them.
@@ -108,9 +110,30 @@ pub(super) struct UserChange {
 }
 
 impl UserChange {
-    /// Whether a definition is known to be older than this change.
-    pub fn supersedes(&self, definition: Digest) -> bool {
-        self.earlier.contains(&definition) || self.configured.contains(&definition)
+    /// Whether the definition in the files of `node` counts as older than this change.
+    ///
+    /// A member that had other files when it applied the change has been edited since, even if its neighbors had that edit before.
+    /// Only a change that locks the user out holds against such an edit.
+    pub fn supersedes(&self, node: NodeId, definition: Digest) -> bool {
+        let is_recorded = self.configured.iter().any(|(member, _)| *member == node);
+        let is_configured = match is_recorded && !self.locks_out() {
+            true => self.configured.contains(&(node, definition)),
+            false => self.is_configured_anywhere(definition),
+        };
+        self.earlier.contains(&definition)
+            || is_configured && !self.rolled_out.contains(&definition)
+    }
+
+    /// Whether some member had this definition in its files when it applied the change.
+    pub fn is_configured_anywhere(&self, definition: Digest) -> bool {
+        self.configured
+            .iter()
+            .any(|(_, digest)| *digest == definition)
+    }
+
+    /// Whether it deletes or disables a user, or deletes a role.
+    fn locks_out(&self) -> bool {
+        (self.rules.as_ref()).is_none_or(|rules| rules.starts_with(b"off "))
     }
 
     /// Whether the files of this member are at least as new as this change.
@@ -122,6 +145,7 @@ impl UserChange {
     pub fn absorb(&mut self, copy: UserChange) -> bool {
         let before = self.known_facts();
         self.configured.extend(copy.configured);
+        self.rolled_out.extend(copy.rolled_out);
         self.saved_by.extend(copy.saved_by);
         self.edited_by.extend(copy.edited_by);
         self.was_configured |= copy.was_configured;
@@ -131,6 +155,7 @@ impl UserChange {
 
     fn known_facts(&self) -> usize {
         self.configured.len()
+            + self.rolled_out.len()
             + self.saved_by.len()
             + self.edited_by.len()
             + usize::from(self.was_configured)
@@ -142,6 +167,6 @@ impl UserChange {
         self.name.text.len()
             + self.rules.as_ref().map_or(0, Vec::len)
             + self.earlier.len() * size_of::<Digest>()
-            + self.known_facts() * size_of::<NodeId>()
+            + self.known_facts() * size_of::<(NodeId, Digest)>()
     }
 }

@@ -54,11 +54,19 @@ struct Entry {
     overrides_files: bool,
 }
 
+/// A definition in this member's files.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Configured {
+    /// What it means now.
+    pub digest: Digest,
+    /// What the same text may mean with the other value of `acl-pubsub-default`. Changing that directive is no edit of the definition.
+    pub with_other_default: Digest,
+}
+
 /// See the module documentation.
 pub struct Ledger {
     node: NodeId,
-    /// The definitions in this member's files.
-    files: BTreeMap<Name, Digest>,
+    files: BTreeMap<Name, Configured>,
     entries: BTreeMap<Name, Entry>,
     by_sequence: BTreeMap<u64, Name>,
     /// The sequence numbers of the deletions.
@@ -70,8 +78,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// A ledger without changes. `files` has the digest of each definition in this member's files.
-    pub fn new(node: NodeId, files: BTreeMap<Name, Digest>) -> Self {
+    /// A ledger without changes. `files` has each definition in this member's files.
+    pub fn new(node: NodeId, files: BTreeMap<Name, Configured>) -> Self {
         Ledger {
             node,
             files,
@@ -131,7 +139,7 @@ impl Ledger {
     }
 
     pub(super) fn digest_in_files(&self, name: &Name) -> Digest {
-        self.files.get(name).copied().unwrap_or_default()
+        self.files.get(name).copied().unwrap_or_default().digest
     }
 
     /// The definition that overrides this member's files, if one does. The inner `None` is a deletion.
@@ -169,21 +177,44 @@ impl Ledger {
             if edit.command.is_none() && same.is_some_and(|same| same.edited_by.is_empty()) {
                 continue;
             }
-            let change = UserChange {
+            let (configured, outdated) = self.inherited_definitions(last);
+            let mut change = UserChange {
                 stamp,
                 command: self.command_of(&edit, same.and_then(|same| same.command.clone())),
-                earlier: earlier_definitions(last, &edit),
+                earlier: earlier_definitions(outdated, &edit),
                 name: edit.name,
                 rules: edit.rules,
                 digest: edit.digest,
-                configured: BTreeSet::new(),
+                configured,
+                rolled_out: BTreeSet::new(),
                 was_configured: false,
                 saved_by: BTreeSet::new(),
                 edited_by: BTreeSet::new(),
                 is_obsolete: false,
             };
+            self.note_own_files(&mut change);
             self.override_files(change);
         }
+    }
+
+    /// Divides what the last change of a name knows for the next one. What other members have in their files can still turn out to be
+    /// a rolling edit, and is returned first. All else is outdated.
+    fn inherited_definitions(
+        &self,
+        last: Option<&UserChange>,
+    ) -> (BTreeSet<(NodeId, Digest)>, Vec<Digest>) {
+        let Some(last) = last else {
+            return Default::default();
+        };
+        let is_undecided = |(node, _): &(NodeId, Digest)| {
+            *node != self.node && last.edited_by.is_empty() && last.saved_by.is_empty()
+        };
+        let (undecided, decided): (BTreeSet<_>, BTreeSet<_>) =
+            last.configured.iter().copied().partition(is_undecided);
+        let mut outdated = last.earlier.clone();
+        outdated.extend(decided.into_iter().map(|(_, digest)| digest));
+        outdated.push(last.digest);
+        (undecided, outdated)
     }
 
     /// The command to remember for an edit. `kept` has led to the same definition, and a command without effect does not displace it.
@@ -203,26 +234,36 @@ impl Ledger {
     pub(super) fn merge(&mut self, mut change: UserChange, members: Option<&[NodeId]>) -> bool {
         self.observe_stamp(change.stamp);
         let name = change.name.clone();
+        let in_files = self.digest_in_files(&name);
         match self.entries.get_mut(&name) {
             Some(known) if known.change.stamp > change.stamp => return false,
             Some(known) if known.change.stamp == change.stamp => {
-                if known.change.absorb(change) {
-                    note_if_obsolete(&mut known.change, members);
-                    self.renumber(&name);
+                if !known.change.absorb(change) {
+                    return false;
                 }
-                return false;
+                let gives_way =
+                    known.overrides_files && known.change.rolled_out.contains(&in_files);
+                if gives_way {
+                    known.overrides_files = false;
+                    known.change.edited_by.insert(self.node);
+                }
+                note_if_obsolete(&mut known.change, members);
+                self.renumber(&name);
+                return gives_way;
             }
             _ => {}
         }
-        let in_files = self.digest_in_files(&name);
-        let is_settled = change.is_settled_on(&self.node);
-        let is_stale = in_files != change.digest && change.supersedes(in_files);
+        let is_settled = change.is_settled_on(&self.node) || change.rolled_out.contains(&in_files);
+        let is_stale = in_files != change.digest && change.supersedes(self.node, in_files);
         if !is_settled && (is_stale || self.has_witnessed(change.stamp)) {
             self.override_files(change);
             return true;
         }
         if !is_settled || in_files != change.digest && !change.is_obsolete {
             change.edited_by.insert(self.node);
+            if !is_settled && in_files != change.digest && change.is_configured_anywhere(in_files) {
+                change.rolled_out.insert(in_files);
+            }
             note_if_obsolete(&mut change, members);
         }
         self.insert(change, false);
@@ -233,19 +274,27 @@ impl Ledger {
     pub(super) fn override_files(&mut self, mut change: UserChange) {
         let in_files = self.digest_in_files(&change.name);
         // Equal digests do not show that the change is saved: an operator may have edited the files since they were last read.
-        if in_files != change.digest && !change.supersedes(in_files) {
-            change.configured.insert(in_files);
+        if in_files != change.digest && !change.supersedes(self.node, in_files) {
+            self.note_own_files(&mut change);
         }
         change.was_configured |= in_files != Digest::default();
         self.insert(change, true);
     }
 
+    fn note_own_files(&self, change: &mut UserChange) {
+        let in_files = self.files.get(&change.name).copied().unwrap_or_default();
+        let meanings = [in_files.digest, in_files.with_other_default];
+        change
+            .configured
+            .extend(meanings.map(|digest| (self.node, digest)));
+    }
+
     /// Takes note of the new content of this member's files, after they have been written or loaded.
-    pub fn replace_files(&mut self, files: BTreeMap<Name, Digest>) {
+    pub fn replace_files(&mut self, files: BTreeMap<Name, Configured>) {
         self.files = files;
         let mut amended = Vec::new();
         for (name, entry) in &mut self.entries {
-            let in_files = self.files.get(name).copied().unwrap_or_default();
+            let in_files = self.files.get(name).copied().unwrap_or_default().digest;
             let change = &mut entry.change;
             if in_files == change.digest && !change.is_settled_on(&self.node) {
                 change.saved_by.insert(self.node);
@@ -311,14 +360,10 @@ fn note_if_obsolete(change: &mut UserChange, members: Option<&[NodeId]>) {
         members.is_some_and(|members| members.iter().all(|node| change.edited_by.contains(node)));
 }
 
-/// The definitions that `edit` supersedes. They include those of earlier changes, which a member may have saved or been given since.
-fn earlier_definitions(last: Option<&UserChange>, edit: &Edit) -> Vec<Digest> {
-    let inherited = last.into_iter().flat_map(|last| {
-        let known = last.earlier.iter().chain(&last.configured);
-        known.chain([&last.digest])
-    });
+/// The definitions that `edit` supersedes. `inherited` are those of earlier changes, which a member may have saved or been given since.
+fn earlier_definitions(inherited: Vec<Digest>, edit: &Edit) -> Vec<Digest> {
     let mut earlier = Vec::new();
-    for digest in inherited.chain([&edit.previous]) {
+    for digest in inherited.iter().chain([&edit.previous]) {
         if *digest != edit.digest && !earlier.contains(digest) {
             earlier.push(*digest);
         }

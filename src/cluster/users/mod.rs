@@ -20,5 +20,5 @@ mod tests;
 pub use change::{Digest, Kind, Name, Stamp};
 pub use exchange::{Exchange, Receipt, SaveProgress, Standing};
 pub use file::SavedChanges;
-pub use ledger::{Edit, Ledger};
+pub use ledger::{Configured, Edit, Ledger};
 pub use message::{Message, RULES_BYTES_MAX};

@@ -13,6 +13,15 @@ fn node(member: usize) -> NodeId {
     NodeId([b'a' + member as u8; 40])
 }
 
+fn files_with_app(rules: &str) -> BTreeMap<Name, Configured> {
+    let digest = Digest::of(Some(rules.as_bytes()));
+    let configured = Configured {
+        digest,
+        with_other_default: digest,
+    };
+    BTreeMap::from([(user("app"), configured)])
+}
+
 fn user(text: &str) -> Name {
     Name {
         kind: Kind::User,
@@ -48,7 +57,7 @@ impl Group {
 
     fn start(&self, member: usize, rules: &str) -> Member {
         let files = BTreeMap::from([(user("app"), rules.as_bytes().to_vec())]);
-        let digests = BTreeMap::from([(user("app"), Digest::of(Some(rules.as_bytes())))]);
+        let digests = files_with_app(rules);
         let run = 10 * self.now_ms as u64 + member as u64 + 1;
         Member {
             exchange: Exchange::new(Ledger::new(node(member), digests), run),
@@ -261,8 +270,7 @@ fn the_file_restores_saved_changes_and_has_no_rules() {
     group.change(PRIMARY, "app", Some("secret rules"));
     group.change(PRIMARY, "unsaved", Some("v1"));
     let primary = &mut group.members[PRIMARY].exchange;
-    let digest = Digest::of(Some(b"secret rules"));
-    (primary.ledger).replace_files(BTreeMap::from([(user("app"), digest)]));
+    (primary.ledger).replace_files(files_with_app("secret rules"));
     let bytes = primary.saved_changes().to_bytes();
     assert!(!bytes.windows(6).any(|window| window == b"secret"));
     assert!(SavedChanges::parse(&bytes[..bytes.len() - 1]).is_err());

@@ -145,7 +145,7 @@ fn prepare(
         edits.push(Edit::new(name, previous.as_deref(), rules, command));
     }
     Ok(Prepared {
-        files: is_load.then(|| Files::of(&users)),
+        files: is_load.then(|| Files::of(&users, config)),
         users,
         answer,
         edits,

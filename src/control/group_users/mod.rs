@@ -21,6 +21,7 @@ use slotwise_shard::acl::{Redefined, Users};
 use super::cluster::{Arrival, Bus};
 use super::context::Context;
 use super::core::Control;
+use super::users::all_channels;
 use commands::{Reply, Request};
 pub(super) use saving::Files;
 use saving::SaveReply;
@@ -60,7 +61,8 @@ pub(super) struct GroupUsers {
 impl GroupUsers {
     /// At startup, when the users in force are those of the files.
     pub fn new(cx: &Context, bus: &mut Bus) -> Self {
-        let ledger = Ledger::new(bus.own_node(), cx.users.definition_digests());
+        let in_files = cx.users.definition_digests(all_channels(&cx.config));
+        let ledger = Ledger::new(bus.own_node(), in_files);
         let mut exchange = Exchange::new(ledger, sys::entropy());
         if let Some(saved) = saving::read_saved_changes(&cx.config) {
             exchange.restore(saved, |name| cx.users.rules(name));

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use slotwise_cluster::NodeId;
-use slotwise_cluster::users::{Digest, Name, SaveProgress, SavedChanges, Stamp};
+use slotwise_cluster::users::{Configured, Name, SaveProgress, SavedChanges, Stamp};
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::config::Config;
@@ -21,19 +21,20 @@ use crate::admin::Admin;
 use crate::config_files::save_users;
 use crate::context::Context;
 use crate::core::Control;
+use crate::users::all_channels;
 
 /// The users that this member's files define.
 pub(crate) struct Files {
     users: Arc<Users>,
-    digests: BTreeMap<Name, Digest>,
+    digests: BTreeMap<Name, Configured>,
 }
 
 impl Files {
     /// It visits every user, so it is for the worker.
-    pub fn of(users: &Users) -> Self {
+    pub fn of(users: &Users, config: &Config) -> Self {
         Files {
             users: Arc::new(users.clone()),
-            digests: users.definition_digests(),
+            digests: users.definition_digests(all_channels(config)),
         }
     }
 }
@@ -121,7 +122,8 @@ impl Control {
         let sources = self.admin.sources();
         let config = self.cx.config.clone();
         let users = self.cx.users.clone();
-        let job = move || save_users(&sources, &config, &users).map(|()| Files::of(&users));
+        let job =
+            move || save_users(&sources, &config, &users).map(|()| Files::of(&users, &config));
         self.admin.offload(&self.cx, job, then);
     }
 

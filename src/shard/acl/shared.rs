@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use slotwise_cluster::users::{Digest, Kind, Name};
+use slotwise_cluster::users::{Configured, Digest, Kind, Name};
 
 use super::catalog::Catalog;
 use super::error::RuleError;
@@ -39,11 +39,15 @@ impl Users {
         roles.chain(self.iter().map(|user| named(Kind::User, user.name())))
     }
 
-    /// The digests of all definitions.
-    pub fn definition_digests(&self) -> BTreeMap<Name, Digest> {
+    /// The digests of all definitions, as read from files. `all_channels` is the default for channels with which they were read.
+    pub fn definition_digests(&self, all_channels: bool) -> BTreeMap<Name, Configured> {
         let with_digest = |name: Name| {
-            let digest = Digest::of(self.rules(&name).as_deref());
-            (name, digest)
+            let rules = self.rules(&name).unwrap_or_default();
+            let configured = Configured {
+                digest: Digest::of(Some(&rules)),
+                with_other_default: Digest::of(Some(&with_other_channels(&rules, all_channels))),
+            };
+            (name, configured)
         };
         self.names().map(with_digest).collect()
     }
@@ -189,6 +193,20 @@ impl Redefined {
             self.users.roles.remove_mut(&name.text[..]);
         }
     }
+}
+
+/// The rules that a definition would have with the other default for channels, if it says nothing about channels.
+fn with_other_channels(rules: &[u8], all_channels: bool) -> Vec<u8> {
+    let (default, other): (&[u8], &[u8]) = match all_channels {
+        true => (b"&*", b"resetchannels"),
+        false => (b"resetchannels", b"&*"),
+    };
+    let replace = |rule: &[u8]| match rule.strip_suffix(default) {
+        Some(opening @ (b"" | b"(")) => [opening, other].concat(),
+        _ => rule.to_vec(),
+    };
+    let replaced: Vec<Vec<u8>> = rules.split(|byte| *byte == b' ').map(replace).collect();
+    replaced.join(&b' ')
 }
 
 fn named(kind: Kind, text: &[u8]) -> Name {

@@ -172,6 +172,33 @@ def test_an_edited_configuration_is_in_force_after_a_restart(servers, restart):
     assert acceptance(group, "unsaved", "app-secret") == (EVERYWHERE if restart is restart_one_by_one else NOWHERE)
 
 
+@pytest.mark.parametrize("rules, works", [(["+get"], "new"), (["+get", "+set"], "new"), (["off"], None)])
+def test_a_command_during_a_rolling_edit_does_not_keep_the_old_password(servers, rules, works):
+    primary, *replicas = group = start_with_acl_file(servers, "user app on >old +ping\n")
+    for one in group:
+        acl_file(one).write_text("user app on >new +ping\n")
+    for one in replicas:
+        shut_down(one)
+        one.start()
+        formed(group)
+    for rule in rules:
+        assert ask(primary, "ACL", "SETUSER", "app", rule) == b"OK"
+    shut_down(primary)
+    primary.start()
+    wait_until(lambda: have_same_users(formed(group)), 30, "the same users")
+    for password in ("old", "new"):
+        assert acceptance(group, "app", password) == (EVERYWHERE if password == works else NOWHERE)
+
+
+@pytest.mark.parametrize("before, after", [("resetchannels", "allchannels"), ("allchannels", "resetchannels")])
+def test_another_default_for_channels_is_no_edit_of_the_users(servers, before, after):
+    lines = "acl-pubsub-default {}\nuser gone on >gone +@all (+get)\nuser app on >old +@all\n"
+    group = start_with_config(servers, lines.format(before))
+    assert ask(group[0], "ACL", "DELUSER", "gone") == 1
+    assert ask(group[0], "ACL", "SETUSER", "app", "resetpass", ">new") == b"OK"
+    assert_has_saved_users(restart_one_by_one(group, lambda one: config_file(one).write_text(lines.format(after))))
+
+
 def test_a_deleted_user_does_not_return_from_a_file_that_was_edited_before(servers):
     primary, replica, _ = group = start_with_acl_file(servers, "")
     acl_file(replica).write_text("user app on >app-secret ~* +@all\n")
