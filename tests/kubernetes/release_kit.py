@@ -38,9 +38,9 @@ class Release:
         self.namespace = f"slotwise-test-{mode}-{secrets.token_hex(3)}"
         self.password = None
         self.pods = [f"{NAME}-{number}" for number in range(POD_COUNTS[mode])]
-        self.values = {"mode": mode, "shards": 2, "resources": {"requests": {"cpu": "20m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
+        self.values = {"mode": mode, "shards": 2, "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
                        "backup": {"enabled": True, "schedule": "0 0 29 2 *", "resources": {"requests": {"cpu": "20m"}}},
-                       "group": {"proxy": {"resources": {"requests": {"cpu": "10m"}}}}, "directives": ["enable-debug-command local"]}
+                       "group": {"proxy": {"resources": {"requests": {"cpu": "20m"}}}}, "directives": ["enable-debug-command local"]}
         if proxy_image := os.environ.get("SLOTWISE_PROXY_IMAGE"):
             self.values["group"]["proxy"]["image"] = proxy_image
 
@@ -134,7 +134,7 @@ class Application:
         self.routes = ROUTES[release.mode]
         container = {
             "name": "application", "image": setting("SLOTWISE_IMAGE"), "command": ["sleep", "infinity"], "env": [{"name": "NAME", "value": NAME}],
-            "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+            "resources": {"requests": {"cpu": "100m"}}, "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
             "volumeMounts": [{"name": "state", "mountPath": "/state"}],
         }
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "application"}, "spec": {
