@@ -4,7 +4,8 @@
 #   application.sh write ROUTE    writes numbered keys until /state/stop exists, and records the time and key of each acknowledged write
 #   application.sh read           prints the value of each recorded key
 #
-# A ROUTE is the name of a Service, or "sentinel" for the primary that the group's Sentinel port names. NAME is that of the release.
+# A ROUTE is the name of a Service, "sentinel" for the primary that the group's Sentinel port names, or "nodes" for any node of a cluster.
+# NAME is that of the release.
 set -u
 
 cli() { REDISCLI_AUTH=$(cat /state/password) timeout "$limit" redis-cli -c "$@" 2>/dev/null; }
@@ -12,6 +13,7 @@ cli() { REDISCLI_AUTH=$(cat /state/password) timeout "$limit" redis-cli -c "$@" 
 host_of() {
     case $1 in
     sentinel) cli -h "$NAME-sentinel" -p 26379 sentinel get-master-addr-by-name mymaster | head -n 1 ;;
+    nodes) getent hosts "$NAME" | shuf -n 1 | cut -d ' ' -f 1 ;; # redis-cli would try only the first address, which may be that of a deleted pod
     *) echo "$1" ;;
     esac
 }

@@ -15,7 +15,7 @@ from support import wait_until
 NAME = "slotwise"
 POD_COUNTS = {"single": 1, "group": 3, "cluster": 6}
 # How applications reach a release; see application.sh.
-ROUTES = {"single": [NAME], "group": ["sentinel", f"{NAME}-primary"], "cluster": [NAME]}
+ROUTES = {"single": [NAME], "group": ["sentinel", f"{NAME}-primary"], "cluster": ["nodes"]}
 COMMAND_SECONDS = 900
 
 
