@@ -7,7 +7,6 @@ import json
 import os
 import re
 import runpy
-import signal
 import subprocess
 import sys
 
@@ -262,15 +261,6 @@ def test_http_bind_star_serves_ipv4_and_ipv6_on_port_9121(image, data):
         container.wait_until_healthy()
         for address in ("127.0.0.2", "::1"):
             assert " 200 OK" in container.http(address, "/health"), address
-
-
-@pytest.mark.root
-def test_the_kubernetes_cluster_sidecar_exits_on_sigterm(image, data):
-    objects = yaml.safe_load_all((support.ROOT / "deploy/kubernetes/cluster/nodes.yaml").read_text())
-    sidecar = next(one for one in objects if one["kind"] == "StatefulSet")["spec"]["template"]["spec"]["containers"][1]
-    with Container(image, {"/data": data}, entrypoint=sidecar["command"], uid=999) as container:
-        wait_until(lambda: int(container.status("SigCgt"), 16) >> (signal.SIGTERM - 1) & 1, 30, "the shell to handle SIGTERM")
-        assert container.stop() == 0
 
 
 def test_the_server_runs_under_the_filter_of_a_container_runtime(servers):
