@@ -41,7 +41,9 @@ pub fn has_peer_closed(fd: RawFd) -> bool {
         revents: 0,
     };
     // SAFETY: the one structure is live for the call.
-    unsafe { libc::poll(&raw mut poll, 1, 0) > 0 }
+    let has_event = unsafe { libc::poll(&raw mut poll, 1, 0) > 0 };
+    // The kernel does not know the descriptors of simulated sockets, which says nothing about their peers.
+    has_event && poll.revents & libc::POLLNVAL == 0
 }
 
 /// A descriptor that came as a number, in a message: the receiver owns it from here on.
