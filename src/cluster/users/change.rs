@@ -143,17 +143,17 @@ impl UserChange {
 
     /// Adds what another copy of this change knows. Returns whether any of it was new.
     pub fn absorb(&mut self, copy: UserChange) -> bool {
-        let before = self.known_facts();
+        let before = self.set_sizes();
         self.configured.extend(copy.configured);
         self.rolled_out.extend(copy.rolled_out);
         self.saved_by.extend(copy.saved_by);
         self.edited_by.extend(copy.edited_by);
         self.was_configured |= copy.was_configured;
         self.is_obsolete |= copy.is_obsolete;
-        self.known_facts() > before
+        self.set_sizes() > before
     }
 
-    fn known_facts(&self) -> usize {
+    fn set_sizes(&self) -> usize {
         self.configured.len()
             + self.rolled_out.len()
             + self.saved_by.len()
@@ -167,6 +167,6 @@ impl UserChange {
         self.name.text.len()
             + self.rules.as_ref().map_or(0, Vec::len)
             + self.earlier.len() * size_of::<Digest>()
-            + self.known_facts() * size_of::<(NodeId, Digest)>()
+            + self.set_sizes() * size_of::<(NodeId, Digest)>()
     }
 }
