@@ -95,7 +95,8 @@ impl Cluster {
             return;
         };
         let node = &self.members.nodes[key];
-        let (name, host) = (node.name_for_log(), &node.hostname);
+        let name = node.name_for_log();
+        let host = &node.hostname;
         if header.sender != sought {
             if let Some(more) = self.outdated_names.due_at(self.env.now_ms) {
                 let text = format!(

@@ -281,7 +281,8 @@ impl Problems {
                      their configuration files."
                 }
             };
-            let (setting, values) = (difference.setting, values.join(", "));
+            let setting = difference.setting;
+            let values = values.join(", ");
             self.add(
                 Warning,
                 format!("The members differ in {setting}: {values}."),

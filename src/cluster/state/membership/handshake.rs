@@ -236,7 +236,8 @@ impl Membership {
     }
 
     fn lacks_links_to_most_voters(&self) -> bool {
-        let (mut voters, mut linked) = (0, 0);
+        let mut voters = 0;
+        let mut linked = 0;
         for (key, _) in self.nodes.iter().filter(|(_, node)| node.is_voter()) {
             voters += 1;
             linked += usize::from(key == self.myself || self.has_answered(key));

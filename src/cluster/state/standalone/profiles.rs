@@ -47,7 +47,8 @@ impl Cluster {
     /// Sends this member's profile, and forgets those of members that are gone or now run a release without profiles.
     pub(super) fn exchange_profiles(&mut self) {
         let limit_ms = SILENT_LEASES * self.env.settings.lossless_timeout_ms;
-        let (myself, reports) = (self.my_id(), &self.standalone.reports);
+        let myself = self.my_id();
+        let reports = &self.standalone.reports;
         self.standalone.profiles.retain(|node, reported| {
             let heard_ms = reports.get(node).map(|(_, at_ms)| *at_ms);
             *node == myself || heard_ms.is_some_and(|at_ms| at_ms - reported.at_ms <= limit_ms)

@@ -24,8 +24,14 @@ pub const EVENTS: &[(&str, &str)] = &[
     ("members that return empty", "has lost all its files"),
     ("accepted SENTINEL FAILOVERs", "accepts SENTINEL FAILOVER"),
     ("acknowledged changes of users", "has changed the user"),
-    ("changes of users without an outcome", "may have changed the user"),
-    ("checks of users after a failover", "has taken over with the user"),
+    (
+        "changes of users without an outcome",
+        "may have changed the user",
+    ),
+    (
+        "checks of users after a failover",
+        "has taken over with the user",
+    ),
     ("lossless promotions", "Promoted to primary"),
     ("full syncs", "Full resync from master"),
     ("partial syncs", "Successful partial resynchronization"),

@@ -268,7 +268,8 @@ fn freeze(host: usize) {
 
 /// The course of a standalone primary and its replica.
 async fn replicate(world: &World, seed: u64) -> &'static str {
-    let (primary, replica) = (1, 2);
+    let primary = 1;
+    let replica = 2;
     let shards = random(|random| random.pick(&[1, 1, 2, 4, 16]));
     note(format!("node {primary} starts with {shards} shards"));
     (world.machine(primary)).start(&format!("{} --shards {shards}", world.setup.arguments));
