@@ -1,7 +1,9 @@
 # shellcheck shell=sh
 # Runs named steps, each with a log and a timeout, and summarizes them. Sourced by test.sh and soak.sh.
 
-STEP_TIMEOUT=3000 # seconds; detects a hang
+STEP_TIMEOUT=4500 # seconds; detects a hang
+# Seconds between the timeout's SIGTERM and SIGKILL. pytest waits for its workers before it lists the tests that have failed.
+KILL_DELAY=60
 
 # start_steps DIRECTORY: where the logs go.
 start_steps() {
@@ -23,7 +25,7 @@ step() (
     name=$1 log="$logs/$1.log" step_began=$(date +%s)
     shift
     say "$name: started; output in $log"
-    if timeout --foreground --verbose -k 10 "$STEP_TIMEOUT" "$@" >"$log" 2>&1 </dev/null; then
+    if timeout --foreground --verbose -k "$KILL_DELAY" "$STEP_TIMEOUT" "$@" >"$log" 2>&1 </dev/null; then
         record "$name" "ok in $(($(date +%s) - step_began)) s"
     else
         status=$?

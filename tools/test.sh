@@ -140,9 +140,10 @@ step build cargo build --locked --bins
 wait
 if ! passed install || ! passed build; then summary; fi
 
+# The compiler gets the CPU time that the tests leave. Otherwise it starves the test clients, and their deadlines pass on a slow machine.
 {
-    step cargo-test-build cargo test --locked --no-run
-    step clippy cargo clippy --locked --all-targets -- -D warnings &
+    step cargo-test-build nice -n 19 cargo test --locked --no-run
+    step clippy nice -n 19 cargo clippy --locked --all-targets -- -D warnings &
     step cargo-test cargo test --locked --no-fail-fast
     wait
 } &
