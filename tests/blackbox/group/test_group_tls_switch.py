@@ -1,6 +1,7 @@
 """TLS is turned on and off in a running group. A Sentinel port never sends a client to a port that it cannot use."""
 
 import contextlib
+import os
 from pathlib import Path
 
 import ports
@@ -14,6 +15,12 @@ from lossless_kit import AOF
 from support import wait_until
 
 pytestmark = pytest.mark.shards(1)
+
+
+@pytest.fixture(autouse=True)
+def no_system_certificates(monkeypatch):
+    """redis-py would parse all certificates of the system for each new connection, which takes most of these tests' time."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
 
 
 class Group:
