@@ -143,17 +143,18 @@ impl UserChange {
 
     /// Adds what another copy of this change knows. Returns whether any of it was new.
     pub fn absorb(&mut self, copy: UserChange) -> bool {
-        let before = self.set_sizes();
+        let before = self.entry_count();
         self.configured.extend(copy.configured);
         self.rolled_out.extend(copy.rolled_out);
         self.saved_by.extend(copy.saved_by);
         self.edited_by.extend(copy.edited_by);
         self.was_configured |= copy.was_configured;
         self.is_obsolete |= copy.is_obsolete;
-        self.set_sizes() > before
+        self.entry_count() > before
     }
 
-    fn set_sizes(&self) -> usize {
+    /// Counts the entries of the sets and the flags that are true. [`UserChange::absorb`] can only increase it.
+    fn entry_count(&self) -> usize {
         self.configured.len()
             + self.rolled_out.len()
             + self.saved_by.len()
@@ -167,6 +168,6 @@ impl UserChange {
         self.name.text.len()
             + self.rules.as_ref().map_or(0, Vec::len)
             + self.earlier.len() * size_of::<Digest>()
-            + self.set_sizes() * size_of::<(NodeId, Digest)>()
+            + self.entry_count() * size_of::<(NodeId, Digest)>()
     }
 }

@@ -1,7 +1,6 @@
 """TLS is turned on and off in a running group. A Sentinel port never sends a client to a port that it cannot use."""
 
 import contextlib
-import os
 from pathlib import Path
 
 import ports
@@ -14,13 +13,7 @@ from group_kit import NAME, Writer, ask_again, formed, members, set_list, state
 from lossless_kit import AOF
 from support import wait_until
 
-pytestmark = pytest.mark.shards(1)
-
-
-@pytest.fixture(autouse=True)
-def no_system_certificates(monkeypatch):
-    """redis-py would parse all certificates of the system for each new connection, which takes most of these tests' time."""
-    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
+pytestmark = [pytest.mark.shards(1), pytest.mark.usefixtures("no_system_certificates")]
 
 
 class Group:

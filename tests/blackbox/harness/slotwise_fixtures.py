@@ -146,6 +146,12 @@ def tls_everywhere(shared_certificates, monkeypatch):
 
 
 @pytest.fixture
+def no_system_certificates(monkeypatch):
+    """Keeps redis-py from parsing the system's CA bundle for each TLS connection, which is slow."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
+
+
+@pytest.fixture
 def servers(shards):
     """Creates Slotwise servers and peers."""
     return Servers(shards)

@@ -1,6 +1,5 @@
 """redis-py, the most used client library, works against the server as it does against Redis: over RESP2 and RESP3, with and without TLS."""
 
-import os
 import threading
 from contextlib import ExitStack
 
@@ -41,8 +40,7 @@ def protocol(request):
 
 
 @pytest.fixture(params=["tcp", "tls"])
-def endpoint(request, servers, protocol, monkeypatch):
-    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)  # each TLS connection would parse the system's CA bundle
+def endpoint(request, servers, protocol, no_system_certificates):
     made = Endpoint(servers, request.getfixturevalue("certificates") if request.param == "tls" else None, protocol)
     with made.clients:
         yield made
